@@ -31,7 +31,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
-__version__ = "0.7.0"
+__version__ = "0.8.0.dev0"
 __all__ = [
     "ModelSpec",
     "ScriptSpec",

@@ -52,7 +52,7 @@ class Part:
     """A part of a dataset: its name in score files, and a subtitle for its table.
 
     `files` maps paths in the dataset to source files. `outputs` holds published outputs of its only clip, by method.
-    `is_main` adds the reduced copies, and keeps the times on these clips.
+    `is_main` adds the reduced copies, and the costs of all its networks.
     """
 
     dataset: str
@@ -230,32 +230,31 @@ def _bench_command(part: Part, work: Path, copies: Mapping[str, Path]) -> list[o
     methods = [*part.networks, *published, *(f"{name}={folder}" for name, folder in copies.items())]
     options = {"limit": part.limit, "inputs": part.inputs, "metrics": part.metrics, "align": part.align}
     return [
-        *("bench", "--data", work / "data", "--out", work / "bench", "--fetch", "--no-timing"),
+        *(
+            "bench",
+            "--data",
+            work / "data",
+            "--out",
+            work / "bench",
+            "--fetch",
+            *([] if part.is_main else ["--no-timing"]),
+        ),
         *(f"--{option}={value}" for option, value in options.items() if value),
         *(f"--method={method}" for method in methods),
     ]
 
 
 def _put_rows(part: Part, bench: Path, results: ResultsFolder) -> None:
-    if part.is_main:
-        _put_counts(bench, results)
     measured = rows.load(bench / "results", bench / "methods")
     for file in measured.scores["file"].unique():
         scores, fingerprint = tables.read_rows(bench / file, tables.Score)
         method = fingerprint["method"]
+        if part.is_main and method not in TITLES:
+            results.put_costs(method, measured.records[file])
         results.put_card(_card(method) if method in TITLES else measured.cards[method])
         renamed = [replace(row, dataset=part.dataset) for row in scores]
         scored = Scored(renamed, fingerprint | {"dataset": part.dataset})
         results.put_scores(scored, _conditions(part, measured.conditions[file]))
-
-
-def _put_counts(bench: Path, results: ResultsFolder) -> None:
-    """Add the FLOPs of a run. Stored counts of the originals stay, because they also have fvcore's cross-check."""
-    file = Path("results", "costs", "bench-cpu.csv")
-    counts, settings = tables.read_rows(bench / file, tables.Cost)
-    stored = tables.read_rows(results.out / file, tables.Cost)[0] if (results.out / file).exists() else []
-    kept = {row.subject for row in stored if not row.subject.endswith(REDUCED)}
-    results.put_rows([row for row in counts if row.subject not in kept], settings, tables.Cost, "cpu", ())
 
 
 def _card(method: str) -> MethodCard:
@@ -264,14 +263,14 @@ def _card(method: str) -> MethodCard:
 
 
 def _conditions(part: Part, measured: Conditions) -> Conditions:
-    """Return the measured conditions with a part's subtitle and caveats. Only a main part keeps its times."""
+    """Return the measured conditions with a part's subtitle and caveats."""
     caveats = [
         caveat for caveat in measured.caveats if not caveat.startswith(("Outputs of", "The outputs of"))
     ]  # the part has one caveat for all
     description = ", ".join(filter(None, (part.subtitle, measured.part)))
     if part.is_main:
         return replace(measured, part=description, caveats=(*caveats, *part.caveats, _RUNTIMES))
-    return replace(measured, part=description, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
+    return replace(measured, part=description, caveats=(*caveats, *part.caveats), seconds=None)
 
 
 if __name__ == "__main__":

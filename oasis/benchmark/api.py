@@ -52,6 +52,7 @@ def bench(
     controls: int | None = None,
     keep_versions: int = 2,
     timeout: str | float | None = None,
+    cost_size: str | Sequence[int] | None = None,
 ) -> BenchResult:
     """Compare video super-resolution methods on test sets, as `oasis bench` does.
 
@@ -85,7 +86,7 @@ def bench(
         version: A cache key for methods in memory, or a key per method name. Their outputs are reused only while the
             key and the weights stay the same. Without a key they always run again.
         cache: If False, every method runs again.
-        timing: If False, models are not timed on a 32x180x320 clip; the table shows their time on the dataset.
+        timing: If False, no method is timed, and the tables have no runtime.
         reported: A CSV file of results from other papers, which are added to the table and marked.
         figure: Regions for the qualitative figure, as ``CLIP[:FRAME[:X,Y,WxH]]``.
         dtype: The precision of all models, or of each by its name: "float32", "bfloat16" or "float16".
@@ -102,6 +103,8 @@ def bench(
         controls: The number of random routings of equal cost that each routing is compared with.
         keep_versions: Keep the outputs of this many versions of each name. The scores of all versions are kept.
         timeout: End a call of a command after this time, written as `budget` is. Its clips then fail.
+        cost_size: Frames, height and width of the input clip on which the FLOPs, runtime and peak memory of every
+            method are measured, as "32x180x320" (the default) or as three integers.
 
     Returns:
         The table, which can be printed and saved.
@@ -126,6 +129,7 @@ def bench(
         **{"vary": vary, "controls": controls, "reported": reported, "figure": figure, "functions": functions},
         **{"out": out, "workers": workers, "engine": engine, "fetch": fetch, "cache": cache},
         **{"delete_outputs": delete_outputs, "keep_versions": keep_versions, "timeout": timeout},
+        "cost_size": cost_size,
     }
     with opened_request(config, options | shared, entries) as request:
         return Bench(request).run()

@@ -60,8 +60,7 @@ def adopt_legacy_output(method: Method, clip: BenchClip) -> MethodOutput | None:
     record = OutputRecord(
         path=str(path.relative_to(clip.store.work)),
         sha256=stored["made"],
-        elapsed=stored.get("lap"),
-        hardware=stored.get("hardware", ""),
+        seconds=(stored.get("lap") or [None])[0],
         computed=stored.get("computed"),
         drift=stored["drift"],
         code=code_version.current(),

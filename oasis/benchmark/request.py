@@ -15,6 +15,7 @@ from oasis.benchmark.presentation import Figures, Tables
 from oasis.core.runs.dist import Engine
 from oasis.core.vary import Lists, check_names
 from oasis.errors import UserError
+from oasis.profiling.record import COST_SIZE
 from oasis.routing import RoutingTable
 from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
@@ -24,6 +25,7 @@ from oasis.score.devices import choose_device
 DEFAULT_METRICS = "default"
 """Among the metrics, it stands for those of each dataset's protocol."""
 MAX_CONTROLS = 32
+MAX_COST_PIXELS = 10**9
 _UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 
@@ -50,6 +52,15 @@ def _metrics(value: Any) -> tuple[str, ...]:
         if word != DEFAULT_METRICS and (registry.is_metric(word) or not custom_metrics.is_custom(word)):
             registry.parse_names(word)
     return pieces
+
+
+def _cost_size(value: Any) -> str:
+    sides = [int(side) for side in (value.lower().split("x") if isinstance(value, str) else map(str, value))]
+    if len(sides) != 3 or min(sides) < 1:
+        raise ValueError
+    if math.prod(sides) > MAX_COST_PIXELS:
+        raise UserError(f"a clip of {value} has more than {MAX_COST_PIXELS:,} pixels; pass a smaller one")
+    return "x".join(map(str, sides))
 
 
 def _policy(text: str) -> str:
@@ -95,7 +106,8 @@ class BenchRequest:
         sample: The most frames per clip that are scored, or None for no limit.
         budget: The seconds after which the run ends, or None for no limit.
         seed: The seed of the sample, and of the first control.
-        timing: Measure the run time of networks.
+        cost_size: The frames x height x width of the input clip on which the costs of every method are measured.
+        timing: Measure the runtime, and show it in the tables.
         device: The device that the user chose. With "cpu", commands are kept from the GPU too.
         model: The model that "oasis" stands for.
         study_heads: Also compare KL-based with random routings of that model, on the built-in clips.
@@ -134,6 +146,7 @@ class BenchRequest:
     sample: int | None = option(options.integer(1))
     budget: float | None = option(DURATION)
     seed: int = option(options.integer(0), 0)
+    cost_size: str = option(Kind("frames x height x width, such as 32x180x320", _cost_size), COST_SIZE)
     timing: bool = option(options.SWITCH, True)
     device: str | None = option(options.matching(r"cpu|cuda(:\d+)?", "cpu or cuda"))
     model: str = option(options.TEXT, "tiny")

@@ -59,7 +59,7 @@ class BenchResult:
     def values(self) -> pd.DataFrame:
         """A row for every dataset, method and metric, as in the .csv."""
         values = table_csv.value_rows(self.rows, tables.value_tables(self._paper))
-        return pd.DataFrame(values, columns=table_csv.csv_columns(self.rows))
+        return pd.DataFrame(values, columns=table_csv.ALL_COLUMNS)
 
     def save(self, path: Path | str) -> Path:
         """Write the results to a file.

@@ -13,11 +13,11 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from oasis.benchmark.costs import method_profiling
+from oasis.benchmark.costs.jobs import CostJobs
 from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.datasets.discovery import Dataset, find_datasets, unused_folders
 from oasis.benchmark.datasets.inputs import PreparedDataset
@@ -34,6 +34,7 @@ from oasis.benchmark.legacy_outputs import adopt_legacy_results
 from oasis.benchmark.method_selection import choose_methods, with_added_methods_shown, with_all_methods
 from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.model import COUNTING_SECONDS
 from oasis.benchmark.methods.network import NetworkMethod, release_models
 from oasis.benchmark.paper.contents import Paper
 from oasis.benchmark.paper.regions import parse_regions
@@ -42,7 +43,7 @@ from oasis.benchmark.planning import forecast, plan_summary, required_weights
 from oasis.benchmark.planning.changes import describe_changes
 from oasis.benchmark.planning.planner import Planner, needs_workers
 from oasis.benchmark.planning.rows import BenchRow, table_rows
-from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE, Draws
+from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE
 from oasis.benchmark.planning.scores import metrics_for
 from oasis.benchmark.progress import logger, step
 from oasis.benchmark.request import BenchRequest
@@ -54,13 +55,13 @@ from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.core import files
 from oasis.core.files.manifest import keeping_edits
-from oasis.core.files.tables import Timing
 from oasis.core.provenance import code_version
 from oasis.core.runs import allocator, dist, limits
 from oasis.core.runs.executor import Executor, local_resources
 from oasis.core.runs.formatting import format_duration
 from oasis.core.runs.placement import Resources
 from oasis.core.runs.store import log_cached
+from oasis.core.runs.timing.machine import describe_processor
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
 from oasis.score.align.policy import Matrix
@@ -71,6 +72,8 @@ PUBLISHING_SECONDS = 30
 """The tables are updated before work that would leave them older than this, unless that takes over 5 % of the time."""
 TABLE_SECONDS = 1.5
 """What the tables and figures of a dataset take."""
+EARLY_COSTS = 0.1
+"""The share of --budget within which costs are measured before the sample, which takes all the rest."""
 LEADERBOARD_SECONDS = 300
 """While a budget runs, the leaderboard is updated at most this often. No job runs while its plots are drawn."""
 
@@ -82,6 +85,7 @@ class RunPlan:
     Attributes:
         rows: One for each method and dataset: within a table the user's methods, then the fastest.
         planner: Finds the jobs that rows lack, and estimates their time.
+        costs: Measures the costs of the methods.
         tabulation: Writes the rows that are scored.
         skipped_metrics: For each metric that is skipped, the reason.
         sample_size: The frames per clip at which the run ends, or None if it may score all.
@@ -89,6 +93,7 @@ class RunPlan:
 
     rows: list[BenchRow]
     planner: Planner
+    costs: CostJobs
     tabulation: Tabulation
     skipped_metrics: dict[str, str]
     sample_size: int | None
@@ -114,7 +119,6 @@ class Bench:
         code_version.current()  # reads the code of OASIS, before anyone can edit it during the run
         self.store = ResultStore(self.work)
         self.store.load_hashes()
-        self.profiler = method_profiling.CostProfiler(request, self.store)
         self.heads = _heads_folder(request.model, self.work)
         has_objects = bool(request.functions) or any(entry.kind == "object" for entry in request.methods)
         if exclusive_gpus.keep_for_caller(request.chosen_device, has_objects=has_objects):
@@ -213,6 +217,7 @@ class Bench:
         self._claim_results(plan, confirmed)
         with step("running the jobs", is_planning=False):
             finished = self._score(plan, executor)
+            self._measure_costs(plan, self.deadline)
             return self._finish(plan, finished)
 
     def _download_weights(self) -> set[str]:
@@ -260,12 +265,13 @@ class Bench:
         """Make the rows of the tables, which look up what is stored."""
         missing = filter(required_weights.missing_weights, self.metrics)
         skipped = {name: required_weights.why_missing(name, name in failed_downloads) for name in missing}
-        planner = Planner(self.request, self.profiler.costs, skipped)
+        planner = Planner(self.request, skipped)
         custom = [method for method in self.methods if not isinstance(method, NetworkMethod)]
         methods = [*custom, *sorted(self.networks, key=lambda network: planner.seconds_per_frame(network) or 0.0)]
         rows = [row for data in self.prepared_datasets for row in table_rows(methods, data, self.request, self.store)]
-        tabulation = Tabulation(self.results, self.profiler.costs, skipped)
-        return RunPlan(rows, planner, tabulation, skipped, _sample_size(self.request, self.prepared_datasets))
+        costs = CostJobs(self.request, self.store, self.prepared_datasets, planner.expected_seconds)
+        sample_size = _sample_size(self.request, self.prepared_datasets)
+        return RunPlan(rows, planner, costs, Tabulation(self.results, skipped), skipped, sample_size)
 
     def _check_stored_results(self, plan: RunPlan, executor: Executor) -> dict[Method, set[str]]:
         """Bring the results of other code of OASIS up to date. Return on which datasets each method's are the same."""
@@ -273,10 +279,7 @@ class Bench:
             adopt_legacy_results(row)
         checks = [CodeCheck(method, plan.rows) for method in self.methods]
         with step("checking stored results against the changed code of OASIS", is_planning=False):
-            confirmed = {check.method: check.run(plan.planner, executor, self.deadline) for check in checks}
-            for row in plan.rows:
-                row.update_counts()
-        return confirmed
+            return {check.method: check.run(plan.planner, executor, self.deadline) for check in checks}
 
     def _log_plan(self, plan: RunPlan, resources: Resources, *, in_detail: bool) -> str | None:
         """Print what affects the table, and the estimated time. Return why the plan cannot fit, if so.
@@ -299,14 +302,13 @@ class Bench:
             logger.info(line)
         free = limits.free_disk(self.work)
         extra = forecast.HEADS_SECONDS if self.request.studies_heads else 0
-        extra += self.profiler.counting_seconds(self.methods) + TABLE_SECONDS * (1 + len(self.datasets))
-        if timing := self.profiler.timing_seconds(self.methods, plan.planner.expected_seconds):
-            logger.info(f"the timing of the models follows the scores, and takes about {format_duration(timing)}")
-        extra += timing
+        extra += sum(map(plan.costs.seconds, self.methods)) + TABLE_SECONDS * (1 + len(self.datasets))
+        for line in plan.costs.describe(self.methods):
+            logger.info(line)
         if plan.sample_size:
             whole = planned
             sampling = Sampling(rows, plan.sample_size, plan.planner, resources)
-            planned = plan.planner.forecast_items(sampling.rest(sampling.cells).items(), rows, resources)
+            planned = plan.planner.forecast_items(sampling.rest(sampling.cells).items(), resources)
             logger.info(plan_summary.describe_sample(planned, whole))
         details = planned.describe(extra_seconds=extra, free_bytes=free) if in_detail else ()
         for line in (*details, *plan_summary.describe_duration(planned, plan.planner, self.methods)):
@@ -334,41 +336,32 @@ class Bench:
         for row in plan.rows:
             folder = next(iter(row.clips.values())).output_path(row.method.name).parent
             log_cached(folder, sum(output.cached for output in row.outputs.values()), len(row.clips))
-        if self.request.budget is not None:  # a sample fills the time that is left
-            self._count_methods()
+        if self.request.budget:
+            self._measure_costs(plan, time.monotonic() + max(EARLY_COSTS * self.request.budget, 2 * COUNTING_SECONDS))
         sampling = self._sampling(plan, planned, resources)
         goes_on = not sampling.rows or self._estimate(plan, sampling, planned, executor)
-        if self.request.budget is None:  # the first estimates do not wait for this
-            self._count_methods()
         finished = self._score_exactly(plan, resources, executor) if goes_on else []
         executor.close()
         sampling.update()
         for row, draws in sampling.draws().items():
             if row not in finished:
                 plan.tabulation.add(row, draws)
-        self._time_methods(plan, {**sampling.draws(), **dict.fromkeys(finished)})
-        for method in self.methods:  # a command's identity gains the files that it turned out to read
-            self.results.label(method.name, identity=method.identity)
-            self.store.note(["method", method.name], method.version.parts)
         return finished
 
-    def _count_methods(self) -> None:
-        self.profiler.count(self.methods, self.prepared_datasets)
-        self._export_costs()
-
-    def _time_methods(self, plan: RunPlan, scored: Mapping[BenchRow, Draws | None]) -> None:
-        """Time the models while no job is running. The scores of some rows do not wait for that."""
-        if self._is_publishing_due(self.profiler.timing_seconds(self.methods, plan.planner.expected_seconds)):
-            self._publish(plan)
-            logger.info(f"The scores are in {self.out / 'table.md'}. The runtimes follow.")
-        failed = self.profiler.time(self.methods)
-        self._export_costs()
-        for row in (row for row in scored if row.method in failed):
-            plan.tabulation.add(row, scored[row])
-
-    def _export_costs(self) -> None:
-        for rows, fingerprint, row_type in self.profiler.exports:
-            self.results.put_rows(rows, fingerprint, row_type, self.request.chosen_device, ())
+    def _measure_costs(self, plan: RunPlan, deadline: float) -> None:
+        """Run the cost jobs while no other job runs, the quickest first. The scores do not wait for them."""
+        has_failed = {row.method for row in plan.rows} - {row.method for row in plan.rows if not row.has_only_errors}
+        methods = [method for method in self.methods if method.gets_input and method not in has_failed]
+        seconds = {method: plan.costs.seconds(method) for method in methods}
+        can_publish = bool(self.results.written) and not self.request.budget
+        if can_publish and max(seconds.values(), default=0) > COUNTING_SECONDS:  # a real run may outlast its estimate
+            self._publish(plan, leaderboard=self._is_publishing_due(sum(seconds.values())))
+            logger.info(f"The scores are in {self.out / 'table.md'}. The costs follow; a small --cost-size is faster.")
+        for method in sorted(methods, key=seconds.__getitem__):
+            self.results.put_costs(method.name, plan.costs.record_of(method, deadline))
+            self.results.put_card(method.card())
+            if can_publish and seconds[method] < max(seconds.values()) and self._is_publishing_due(0):
+                self._publish(plan, leaderboard=False)
 
     def _is_publishing_due(self, next_seconds: float) -> bool:
         """Return whether the tables would be too old after work of so many seconds."""
@@ -448,6 +441,9 @@ class Bench:
 
     def _finish(self, plan: RunPlan, finished: Sequence[BenchRow]) -> BenchResult:
         """Study the heads, and write the final tables and figures."""
+        for method in self.methods:  # a command's identity gains the files that it turned out to read
+            self.results.label(method.name, identity=method.identity)
+            self.store.note(["method", method.name], method.version.parts)
         if self.request.studies_heads:
             self._publish(plan)
             self._study_heads()
@@ -473,12 +469,16 @@ class Bench:
         return self._call_on_device(routing_fidelity.profile_heads, self.heads)
 
     def _study_heads(self) -> None:
-        from oasis.benchmark.costs import routing_fidelity
+        from oasis.benchmark.costs import head_study, routing_fidelity
 
         logger.info(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
         heads_csv = self._profile_heads()
         path = self._call_on_device(routing_fidelity.measure_fidelity, heads_csv, self.work)
-        self.results.put_fidelity(path, self.request.chosen_device)
+        self.results.put_fidelity(path, device := self.request.chosen_device)
+        self.results.put_study(head_study.flops_by_component(self.networks, self.store), {})
+        if self.request.timing:
+            times = head_study.attention_times(device, self.store)
+            self.results.put_study(times, {"processor": describe_processor(device)})
 
     def _call_on_device(self, study: Callable[..., Path], *paths: Path) -> Path:
         model, device = self.request.model, self.request.chosen_device
@@ -487,8 +487,7 @@ class Bench:
     def _record(self) -> RunRecord:
         """Return the record of the run so far, without what needs its outputs."""
         record = run_record.with_plan(self.selection.record, self.request, self.variants, self.prepared_datasets)
-        timed = {row.subject for one in self.profiler.exports if one.row_type is Timing for row in one.rows}
-        return replace(record, metrics=self.results.shown_metrics(), timed=sorted(timed))
+        return replace(record, metrics=self.results.shown_metrics())
 
     def _publish(
         self, plan: RunPlan, *, leaderboard: bool = True, finished: Sequence[BenchRow] | None = None

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _AS_GIVEN = (
     *("data", "sets", "inputs", "clips", "limit", "metrics", "align", "sample", "budget", "seed", "device"),
     *("controls", "reported", "figure", "out", "work", "workers", "engine", "fetch", "delete_outputs", "keep_versions"),
-    "timeout",
+    *("timeout", "cost_size"),
 )
 """The options that the request takes as they are parsed."""
 _REPEATABLE = ("routing", "names", "exclude", "include")
@@ -66,8 +66,9 @@ def add(commands: Commands) -> None:
         --fetch            first download missing weights of metrics and of small networks
         --dry-run          only print the plan, with its estimated time, memory and disk space
         --no-cache         run every method again instead of reusing its cached outputs
-        --no-timing        skip the timing on a 32x180x320 clip, which can take minutes on a CPU; the table then
-                           shows the time on the dataset itself, including file I/O
+        --cost-size TxHxW  frames, height and width of the input clip on which the FLOPs, runtime and peak memory of
+                           every method are measured (default: 32x180x320)
+        --no-timing        leave out the runtime, which can take minutes to measure on a CPU
         [estimates with error bars]
         --sample N         score only N random frames of each clip, the same for all methods
         --budget DURATION  enlarge the sample until this time is spent, such as 30m, 2h or 600 (seconds); repeat the

@@ -32,13 +32,14 @@ from oasis.score.devices import choose_device
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from oasis.networks.loader import LoadedModel
     from oasis.profiling.api import ModelProfile
     from oasis.profiling.clips import ShapeRecorder, Size
     from oasis.profiling.trace.model import Trace
 
 UNMEASURED_RULES = ("uniform", "random")
 """Routing rules that need no measured heads."""
-_OASIS_OPTIONS = ("tile", "backend", "kernel_tile", "routing", "rule")
+_OASIS_OPTIONS = ("tile", "backend", "kernel_tile", "rule")
 
 
 def add(commands: Commands) -> None:
@@ -73,13 +74,12 @@ def add(commands: Commands) -> None:
         --formulas FILE     Python file with FLOP formulas for your own operators: FORMULAS = {{"name": function}}
         --dtype DTYPE       float32, bfloat16 or float16 (default: the model's; bfloat16 for the bytes of OASIS models)
         {DEVICE_OPTION}
+        --routing ROUTING   routing.json from `oasis profile`, or none for dense attention (default: the routing that
+                            the model was trained with, if any)
         [only for OASIS models]
         --tile TxHxW        count all tiles that `oasis upscale --tile` makes (default: one call for the whole clip)
         --backend {"|".join(BACKENDS)}  {BACKEND_HELP} (default: folded)
         --kernel-tile QxK   also count the padding to the tiles of a fused attention kernel, such as 64x64
-        [either]
-        --routing ROUTING   routing.json of an OASIS model or a script, or none for dense attention (default: the
-                            routing that the model was trained with, if any)
         --rule RULE         instead of --routing, a rule that needs no measured heads: uniform:pattern=NAME or
                             random:seed=N,NAME=SHARE,...
     """)
@@ -143,14 +143,25 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     if args.csv:
         files.check_overwrite([args.csv], may_replace=is_profile_file)
     loaded = loader.load(model_spec(args), device=choose_device(args.device), dtype=args.dtype)
-    loaded.log_assumed()
     outputs = CostFiles(args, loaded.name)
     clip = _clip_of_data(args) if args.data else None
     size = size if clip is None else (clip.shape[2], clip.shape[3], clip.shape[4])
-    profile = profile_loaded(loaded, size, clip=clip, **_options(args))
+    dense_flops = profile_loaded(loaded, size, clip=clip).flops if isinstance(args.routing, Path) else None
+    loaded = with_routing(loaded, args.routing)
+    loaded.log_assumed()
+    profile = profile_loaded(loaded, size, clip=clip, dense_flops=dense_flops, **_options(args))
     _print_and_write(args, outputs, profile)
     if args.csv:
         print(profile.save(args.csv))
+
+
+def with_routing(loaded: "LoadedModel", routing: Path | str | None) -> "LoadedModel":
+    """Apply the file of --routing to a model, if there is one."""
+    if not isinstance(routing, Path):
+        return loaded
+    from oasis.heads.loaded_routing import route_loaded
+
+    return route_loaded(loaded, RoutingTable.load(routing))
 
 
 def _clip_of_data(args: argparse.Namespace) -> "Tensor":
@@ -216,6 +227,8 @@ def _check_oasis_options(args: argparse.Namespace) -> None:
         raise UserError(f"the work of the OASIS model {args.model} depends only on --size; leave out --data")
     if args.time and args.tile:
         raise UserError(f"--time measures one call; replace --tile {args.tile} with --size {args.tile}")
+    if args.rule and args.routing:
+        raise UserError("--routing and --rule contradict each other; pass one of them")
     if args.csv:
         check_result_file(args.csv, lambda path: tables.read_rows(path, tables.Cost))
 
@@ -269,22 +282,28 @@ def _model_to_time(args: argparse.Namespace, device: str) -> str:
     return f"random-{args.model}" if has_no_weights else args.model
 
 
+def routing_of_oasis(model: str, routing: Path | str | None, config: OasisConfig) -> RoutingTable | None:
+    """Return the routing table of --routing; without it, that of the model, if it has one."""
+    from oasis.model.loading import select_routing
+
+    table = select_routing(model, routing)
+    if table and table.model not in (config.name, f"random-{model}"):
+        raise UserError(
+            f"{routing}: the routing table is for model {table.model!r}, but --model is {config.name!r}; "
+            "pass the matching model"
+        )
+    return table
+
+
 def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> RoutingTable | None:
     """Return the routing table of --routing or --rule; without them, that of the model, if it has one."""
     import numpy as np
 
-    from oasis.model.loading import select_routing
     from oasis.routing import decide
     from oasis.routing.rules import Choices, parse_rule
 
     if args.rule is None:
-        table = select_routing(args.model, args.routing)
-        if table and table.model not in (config.name, f"random-{args.model}"):
-            raise UserError(
-                f"{args.routing}: the routing table is for model {table.model!r}, but --model is {config.name!r}; "
-                "pass the matching model"
-            )
-        return table
+        return routing_of_oasis(args.model, args.routing, config)
     rule = parse_rule(args.rule)
     if rule.name not in UNMEASURED_RULES:
         allowed = f"{' or '.join(UNMEASURED_RULES)}, or pass --routing FILE"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from oasis.cli import scripts, settings, traces, vary
 from oasis.cli.cost_files import short_name
-from oasis.cli.flops import oasis_config, parse_model
+from oasis.cli.flops import oasis_config, parse_model, routing_of_oasis, with_routing
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
@@ -29,8 +29,8 @@ DEFAULT_SIZE = "33x180x320"
 PAGE = "memory.html"
 """The page of this analysis beside those on pruning and quantisation."""
 _OUTPUTS = ("--out", "--save-trace")
-_OF_SCRIPTS = (*_OUTPUTS, "--device", "--exclude", "--include")
-_OF_MODULES = (*_OUTPUTS, "--model", "--gpu", "--size", "--autocast", "--dtype")
+_OF_SCRIPTS = (*_OUTPUTS, "--routing", "--device", "--exclude", "--include")
+_OF_MODULES = (*_OUTPUTS, "--model", "--gpu", "--size", "--autocast", "--dtype", "--routing")
 
 
 def add(commands: Commands) -> None:
@@ -46,6 +46,8 @@ def add(commands: Commands) -> None:
         {vary.OPTION}
         --out OUT          folder for the page and the tables (default: runs/memory-MODEL)
         --save-trace PLACE  also write the trace, which then stands for the model as --model
+        --routing ROUTING  routing.json from `oasis profile`, or none for dense attention (default: the routing that the
+                           model was trained with, if any)
         --dtype DTYPE      float32, bfloat16 or float16, for a module (default: its own; bfloat16 for OASIS models)
         --autocast float16|bfloat16  with --gpu, a module runs under torch.autocast
         {scripts.OPTIONS}
@@ -129,7 +131,6 @@ def _record(args: argparse.Namespace, gpus: list[Gpu]) -> "Trace":
 def _record_module(args: argparse.Namespace, gpus: list[Gpu]) -> "Trace":
     import torch
 
-    from oasis.model.loading import select_routing
     from oasis.networks import loader
     from oasis.profiling.presets import preset_without_values
 
@@ -137,10 +138,10 @@ def _record_module(args: argparse.Namespace, gpus: list[Gpu]) -> "Trace":
     size = parse_sizes("--size", args.size, 3)
     if config := oasis_config(args.model):
         dtype = args.dtype or "bfloat16"
-        model = preset_without_values(config, select_routing(args.model, None), getattr(torch, dtype))
+        model = preset_without_values(config, routing_of_oasis(args.model, args.routing, config), getattr(torch, dtype))
         loaded = loader.LoadedModel(model=model, name=f"{config.name} ({dtype})", weights_sha256="")
     else:
-        loaded = loader.load(model_spec(args), device="cpu", dtype=args.dtype)
+        loaded = with_routing(loader.load(model_spec(args), device="cpu", dtype=args.dtype), args.routing)
         loaded.log_assumed()
     return _trace_module(loaded, size, gpus, args.autocast)
 

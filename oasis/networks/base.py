@@ -1,9 +1,9 @@
 """Wrappers that give published networks the interface of OASIS: RGB clips in [-1, 1] as input and output."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import torch
 import torch.nn.functional as F
@@ -31,6 +31,7 @@ class PublishedNetwork(nn.Module):
 
     place: Tensor
     key_frames: KeyFrameSettings | None = None
+    is_channels_last_on_cpu = False
 
     def __init__(self, name: str, scale: int, network: nn.Module) -> None:
         super().__init__()
@@ -55,6 +56,24 @@ class PublishedNetwork(nn.Module):
             is_deterministic=partial(traits.is_deterministic, self),
             **declared,
         )
+
+    def with_channels_last_on_cpu(self) -> Self:
+        """Store the weights channels last on a CPU, where that is faster. On a GPU, it pays only with tensor cores."""
+        self.is_channels_last_on_cpu = True
+        self.use_layout_for("cpu")
+        return self
+
+    def use_layout_for(self, device_type: str) -> None:
+        """Give the weights the layout that they have on a kind of device."""
+        if self.is_channels_last_on_cpu:
+            self.network.to(memory_format=torch.channels_last if device_type == "cpu" else torch.contiguous_format)
+
+    def _apply(self, fn: Callable[[Tensor], Tensor], recurse: bool = True) -> Self:
+        was_on_gpu = self.place.is_cuda
+        super()._apply(fn, recurse)
+        if self.place.is_cuda != was_on_gpu:
+            self.use_layout_for(self.device.type)
+        return self
 
     @property
     def device(self) -> torch.device:

@@ -202,11 +202,12 @@ def profile_loaded(
     autocast: torch.dtype | None = None,
     tracer: Tracer | None = None,
     clip: torch.Tensor | None = None,
+    dense_flops: int | None = None,
 ) -> ModelProfile:
     """Return the profile of a model that is already loaded; the arguments are those of `profile_model`.
 
     `gpu` may be several GPUs, and a `tracer` records the model in another way. A `clip` of shape `(1, 3, *size)` in
-    [-1, 1] is counted and timed in place of noise.
+    [-1, 1] is counted and timed in place of noise. A routed model is compared with its `dense_flops`.
     """
     gpus = [load_gpu(gpu)] if isinstance(gpu, str | Path | Gpu) else list(gpu or ())
     if autocast and (time or not gpus):
@@ -220,6 +221,8 @@ def profile_loaded(
         else:
             trace = describe(tracer(size, ShapeRecorder()) if tracer else trace_clip(loaded.model, size), loaded, size)
             forecasts = []
+        if dense_flops is not None:
+            trace = trace.with_metadata(is_routed=True, saved_flops=dense_flops - module_costs.count_trace(trace).total)
         return _profile(loaded, trace, forecasts, time, rounds, clip)
 
 
@@ -303,16 +306,26 @@ def _profile(
     latency = measure_latency(model, size, rounds=rounds, largest_bytes=largest, clip=clip)
     events = profile_call(model, size, clip)
     is_on_gpu = model.device.type == "cuda"
-    costs = _with_times(costs, latency, events, trace.metadata.prefix, is_on_gpu=is_on_gpu)
+    is_adapted = trace.metadata.has_adapter and not loaded.capabilities.key_frames
+    costs = _with_times(costs, latency, events, trace.metadata.prefix, is_on_gpu=is_on_gpu, is_adapted=is_adapted)
     return replace(profile, latency=latency, trace=events, costs=costs)
 
 
 def _with_times(
-    costs: CostTable, latency: Latency, events: Sequence[breakdown.Event], prefix: str, *, is_on_gpu: bool
+    costs: CostTable,
+    latency: Latency,
+    events: Sequence[breakdown.Event],
+    prefix: str,
+    *,
+    is_on_gpu: bool,
+    is_adapted: bool,
 ) -> CostTable:
     split = breakdown.split_time(events)
+    root = prefix.removesuffix(".") if is_adapted and prefix.removesuffix(".") in split else ""
+    if root:  # the latency leaves out our adapter too
+        split.pop("", None)
     if breakdown.has_kernels(events):
-        split = breakdown.without_overhead(split, latency.seconds)
+        split = breakdown.without_overhead(split, latency.seconds, root=root)
     elif is_on_gpu or not events:
         reason = NO_KERNELS if events else "it compiled or another profiler was running"
         costs = costs.with_notes(f"Warning: the model's time is not split by layer or kind, because {reason}.")

@@ -150,7 +150,7 @@ def _checked_answers(model: Any, size: Size) -> Answers:
     call = _call_size(model, size)
     _record_pass(model, random_clip(model, _at_most(call, TRIAL)), trial)
     larger = _at_most(call, CHECK)
-    on_shapes = count_trace(_trace(model, [ShapeRecorder(answers=trial.answers).record(model, larger)]))
+    on_shapes = count_trace(trace_of(model, [ShapeRecorder(answers=trial.answers).record(model, larger)]))
     on_smooth = count_pass(model, smooth_clip(model, larger))
     if on_shapes.total == on_smooth.total:
         return trial.answers
@@ -161,7 +161,7 @@ def _checked_answers(model: Any, size: Size) -> Answers:
 
 def trace_pass(model: Any, clip: Tensor) -> Trace:
     """Record a real call of a model on a clip of shape `(1, 3, t, h, w)` in [-1, 1]. The model is not changed."""
-    return _trace(model, [_record_pass(model, clip)])
+    return trace_of(model, [_record_pass(model, clip)])
 
 
 def count_pass(model: Any, clip: Tensor) -> FlopCount:
@@ -175,7 +175,15 @@ def _record_pass(model: Any, clip: Tensor, device: Device | None = None) -> Reco
         return record_call(recorder, copy_sharing_weights(model), [clip.to(model.device, model.dtype)])
 
 
-def _trace(model: Any, recordings: list[Recording]) -> Trace:
+def record_function(model: Any, function: Callable[[], object]) -> Recording:
+    """Record a function that really calls a model. The model is not changed."""
+    recorder = Recorder()
+    with restoring_state(recorder):
+        return record_call(recorder, model, [], function=function)
+
+
+def trace_of(model: Any, recordings: list[Recording]) -> Trace:
+    """Return the trace of some recordings of a model."""
     return Trace(Metadata(has_adapter=isinstance(model, CustomNetwork)), recordings)
 
 
@@ -186,7 +194,7 @@ def _call_size(model: Any, size: Size) -> Size:
 
 def _trace_calls(model: Any, size: Size, record: Callable[[Any, Size], Recording]) -> Trace:
     call = _call_size(model, size)
-    return _trace(model, [record(model, call).times(size[0] // call[0])])
+    return trace_of(model, [record(model, call).times(size[0] // call[0])])
 
 
 def _trace_on_values(model: Any, size: Size, reason: str) -> Trace:
@@ -196,15 +204,24 @@ def _trace_on_values(model: Any, size: Size, reason: str) -> Trace:
     on_noise, on_smooth = (count_pass(model, clip_of(model, small)) for clip_of in (random_clip, smooth_clip))
     if not math.isclose(on_noise.total, on_smooth.total, rel_tol=CONTENT_TOLERANCE):
         raise DependsOnContent(on_noise, on_smooth, small)
-    activations = on_noise.peak_by_module.get("", 0) - sum(weight.nbytes for weight in model.parameters())
-    needed = max(activations / math.prod(small), 3 * model.scale**2 * model.dtype.itemsize) * math.prod(call)
-    if model.device.type == "cpu" and needed > (free := limits.available_memory()):
-        raise UserError(
-            f"the model cannot run on shapes alone ({reason}), and a real pass at {format_size(size)} needs about "
-            f"{needed / 1e9:,.1f} GB of memory, of which {free / 1e9:,.1f} GB are free; count a smaller --size"
-        )
+    check_pass_fits(model, call, f"the model cannot run on shapes alone ({reason})", "; count a smaller --size")
     trace = _trace_calls(model, size, lambda model, call: _record_pass(model, random_clip(model, call)))
     return trace.with_metadata(notes=(f"The model cannot run on shapes alone ({reason}), so it ran on noise.",))
+
+
+def check_pass_fits(model: Any, size: Size, why: str, advice: str = "") -> None:
+    """Raise UserError if a small pass shows that one of this size cannot fit, as a CPU would kill the process."""
+    if model.device.type != "cpu":
+        return
+    small = _at_most(size, CHECK)
+    peak = count_pass(model, random_clip(model, small)).peak_by_module.get("", 0)
+    activations = peak - sum(weight.nbytes for weight in model.parameters())
+    needed = max(activations / math.prod(small), 3 * model.scale**2 * model.dtype.itemsize) * math.prod(size)
+    if needed > (free := limits.available_memory()):
+        raise UserError(
+            f"{why}, and a real pass at {format_size(size)} needs about {needed / 1e9:,.1f} GB of memory, of which "
+            f"{free / 1e9:,.1f} GB are free{advice}"
+        )
 
 
 def _at_most(size: Size, limit: Size) -> Size:

@@ -6,7 +6,7 @@ attention kernels of other packages are counted from their arguments, for the qu
 """
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -16,9 +16,11 @@ from oasis.attention.capture.fused.interception import intercepting_kernels
 from oasis.attention.capture.hooks import eager_mode
 from oasis.attention.positions.state import reachable_tensors
 from oasis.errors import UserError
+from oasis.profiling.recording.meta_device import MetaDevice
 from oasis.profiling.recording.modes import recording_dlpack, recording_thread, recording_triton
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.recording.threads import InThread, following_threads
+from oasis.profiling.routed import tracing_anew
 from oasis.profiling.trace.counts import FlopCount, count_run
 from oasis.profiling.trace.model import Recording
 from oasis.profiling.trace.records import OTHER_THREAD, Caller
@@ -49,11 +51,13 @@ def record_call(
     inputs: Sequence[Any],
     keywords: Mapping[str, Any] | None = None,
     in_thread: InThread = contextlib.nullcontext,
+    function: Callable[..., object] | None = None,
 ) -> Recording:
-    """Call a module once without gradients, and return the recording. See `recording` for `in_thread`."""
+    """Record one call of a module without gradients, or of a `function` that calls it. See `recording`."""
     recorder.track(reachable_tensors([inputs, keywords], depth=2))
-    with torch.no_grad(), recording(recorder, model, in_thread):
-        model(*inputs, **keywords or {})
+    has_values = not isinstance(recorder.device, MetaDevice)
+    with torch.no_grad(), recording(recorder, model, in_thread), tracing_anew(model, has_values=has_values):
+        (function or model)(*inputs, **keywords or {})
     if lines := recorder.assumed_at(OTHER_THREAD):
         raise UserError(
             f"modules of the model run in a thread that was started before its call ({lines[0]}), where they cannot "

@@ -29,6 +29,8 @@ HOST = "host"
 TRANSFERS = "weight transfers"
 """In an estimate: the time in which weights move between the host and the GPU."""
 KINDS = (CONVOLUTION, PRODUCT, ATTENTION, NORMALISATION, ELEMENTWISE, COPIES, FUSED, HOST, TRANSFERS, OTHER)
+FUSABLE = (NORMALISATION, ELEMENTWISE, COPIES)
+"""Passes over memory, which fused kernels and other layouts shorten without a change to the model."""
 
 AttentionKind = Literal["routable", "sparse", "other keys", "explicit", "text", "autoencoder"]
 """A routing makes only the first kind cheaper: self-attention over video tokens in a dense, fused kernel."""

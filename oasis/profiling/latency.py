@@ -3,7 +3,8 @@
 import contextlib
 import gc
 import itertools
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,16 +12,17 @@ import torch
 from torch import Tensor
 
 from oasis.core.runs import limits
-from oasis.core.runs.precision import exact_float32, tf32_enabled
 from oasis.core.runs.sections import report_sections_to
-from oasis.core.runs.timing.machine import processor_name
-from oasis.core.runs.timing.rounds import StoppingRule, measure, wall_clock
+from oasis.core.runs.timing.machine import describe_processor
+from oasis.core.runs.timing.rounds import Clock, StoppingRule, measure, seconds_of
 from oasis.errors import UserError
+from oasis.networks.loading.custom import NETWORK
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.profiling import breakdown
 from oasis.profiling.clips import Size, random_clip
 from oasis.profiling.gpu.module_costs import format_size
 from oasis.profiling.recording.recorder import is_external
+from oasis.profiling.tf32 import tf32_operators
 
 ROUNDS = StoppingRule(spread=0.02, seconds=10.0)
 """By default, repeat until the median is known to 2 % or 10 seconds have been measured."""
@@ -37,12 +39,12 @@ class Latency:
         frames_per_second: Throughput at batch size 1.
         first_frame_seconds: Median time until the first output frame exists. It equals `seconds` for a model that
             returns the whole clip at once.
-        peak_bytes: Peak of torch's allocator during the warm-up call, plus weights and input. None for a
-            model that runs partly in another runtime, whose memory torch does not see.
+        peak_bytes: Peak of torch's allocator during a call, plus weights and input. None for a model that runs
+            partly in another runtime, whose memory torch does not see.
         rounds: Number of timed calls.
         hardware: The processor, with the number of threads for a CPU.
         dtype: The precision.
-        tf32: Whether float32 operands could be rounded to TF32. OASIS turns that off.
+        tf32: Whether a GPU could round float32 operands to TF32, as torch lets its convolutions by default.
         first_call_seconds: The time of the warm-up call.
     """
 
@@ -63,9 +65,9 @@ class Latency:
         memory = "not measured (the model runs outside PyTorch)"
         if self.peak_bytes is not None:
             memory = f"{self.peak_bytes / 2**20:,.1f} MiB (weights, input and activations)"
-        tf32 = "on" if self.tf32 else "off"
+        tf32 = ", TF32 on" if self.tf32 else ""
         return (
-            f"Measured on {self.hardware}, {self.dtype}, TF32 {tf32}; median of {self.rounds} calls after warm-up\n"
+            f"Measured on {self.hardware}, {self.dtype}{tf32}; median of {self.rounds} calls after warm-up\n"
             f"Latency              {1e3 * self.seconds:,.1f} ms per clip (20th to 80th percentile: {spread})\n"
             f"Throughput           {self.frames_per_second:,.2f} frames/s\n"
             f"Time to first frame  {1e3 * self.first_frame_seconds:,.1f} ms\n"
@@ -96,7 +98,7 @@ def measure_latency(
     problem = f"a clip of {format_size(size)} cannot be timed"
     _check_memory(model, size, largest_bytes, problem)
     try:
-        with torch.no_grad(), exact_float32():
+        with torch.no_grad():
             return _measure(model, _input_of(model, size, clip), rounds or ROUNDS)
     except torch.OutOfMemoryError as error:
         raise UserError(f"{problem}: the device ran out of memory. Use a smaller --size") from error
@@ -106,29 +108,66 @@ def _input_of(model: Any, size: Size, clip: Tensor | None) -> Tensor:
     return random_clip(model, size) if clip is None else clip.to(model.device, model.dtype)
 
 
+def model_clock(model: Any) -> Clock:
+    """Return the clock for the calls of a model. It waits for a GPU only before and after them.
+
+    It leaves out our conversion of the input and the output of a user's network, which a script would not have.
+    """
+    is_on_gpu = model.device.type == "cuda"
+    spans: list[tuple[Any, Any]] = []
+
+    def now() -> Any:
+        if not is_on_gpu:
+            return time.perf_counter()
+        event = torch.cuda.Event(enable_timing=True)
+        event.record(torch.cuda.current_stream(model.device))
+        return event
+
+    @contextlib.contextmanager
+    def in_network() -> Iterator[None]:
+        start = now()
+        yield
+        spans.append((start, now()))
+
+    def clock(call: Callable[[], Any]) -> float:
+        spans.clear()
+        with report_sections_to(lambda name: in_network() if name == NETWORK else contextlib.nullcontext()):
+            whole = seconds_of(call, model.device)
+        if not spans or capabilities_of(model).key_frames:  # the transfer from key frames is a part of the method
+            return whole
+        return sum(start.elapsed_time(end) / 1000 if is_on_gpu else end - start for start, end in spans)
+
+    return clock
+
+
+def held_bytes(model: Any, *inputs: Tensor) -> int:
+    """Return the bytes of a model's weights and of its inputs."""
+    return sum({x.data_ptr(): x.nbytes for x in (*inputs, *model.parameters(), *model.buffers())}.values())
+
+
 def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
     calls = {"clip": lambda: model(clip)}
-    held = {tensor.data_ptr(): tensor.nbytes for tensor in (clip, *model.parameters(), *model.buffers())}
-    clock = wall_clock(clip.device)
+    clock = model_clock(model)
     first_call: list[float] = []
-    peak = sum(held.values()) + _peak_allocation(lambda: first_call.append(clock(calls["clip"])), clip.device)
+    peak = peak_allocation(lambda: first_call.append(clock(calls["clip"])), clip.device)
+    if clip.is_cuda:  # the first call also holds the trials of cuDNN's kernels
+        peak = peak_allocation(calls["clip"], clip.device)
     if first_frame := _first_frame_call(model, clip):
         first_frame()
         calls["first"] = first_frame
-    times = measure(calls, rounds, warm_up=0, clock=clock)
+    times = measure(calls, rounds, warm_up=0, clock=clock, is_exact=False)
     total = times["clip"]
-    threads = f" ({torch.get_num_threads()} threads)" if clip.device.type == "cpu" else ""
     return Latency(
         seconds=total.p50,
         seconds_p20=total.p20,
         seconds_p80=total.p80,
         frames_per_second=clip.shape[2] / total.p50,
         first_frame_seconds=times.get("first", times["clip"]).p50,
-        peak_bytes=None if any(map(is_external, model.modules())) else peak,
+        peak_bytes=None if any(map(is_external, model.modules())) else held_bytes(model, clip) + peak,
         rounds=total.rounds,
-        hardware=processor_name(clip.device) + threads,
+        hardware=describe_processor(clip.device),
         dtype=str(clip.dtype).removeprefix("torch."),
-        tf32=tf32_enabled(),
+        tf32=clip.is_cuda and bool(tf32_operators()),
         first_call_seconds=first_call[0],
     )
 
@@ -141,7 +180,7 @@ def profile_call(model: Any, size: Size, clip: Tensor | None = None) -> list[bre
         return breakdown.label("vae") if is_decoder else contextlib.nullcontext()
 
     clip = _input_of(model, size, clip)
-    with torch.no_grad(), exact_float32(), report_sections_to(label_section):
+    with torch.no_grad(), report_sections_to(label_section):
         return breakdown.profile_module(lambda: model(clip), model)
 
 
@@ -152,7 +191,7 @@ def _first_frame_call(model: Any, clip: Tensor) -> Callable[[], Any] | None:
     return lambda: next(model.pieces(clip))
 
 
-def _peak_allocation(call: Callable[[], Any], device: torch.device) -> int:
+def peak_allocation(call: Callable[[], Any], device: torch.device) -> int:
     """Return the most bytes that torch's allocator holds for a call at any time."""
     gc.collect()  # or earlier tensors that are freed during the call would lower its peak
     if device.type == "cuda":

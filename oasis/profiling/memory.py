@@ -1,6 +1,5 @@
 """Estimate a network's peak memory from its trace, without running any computation."""
 
-import copy
 from collections.abc import Iterable
 
 import torch
@@ -13,6 +12,7 @@ from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.estimate import Launches
 from oasis.profiling.gpu.kernels import has_channels_last
 from oasis.profiling.recording.recorder import Recorder
+from oasis.profiling.routed import copy_with_routing
 from oasis.profiling.trace.records import Operator
 from oasis.profiling.trace.steps import Run, Storage
 
@@ -47,6 +47,7 @@ def peak_bytes(network: nn.Module, *sizes: int) -> int:
         peak = max(Launches(run=run).bytes_in_use(run, (x for x in run.storages if x.device == run.device)))
     else:
         without_values = {id(tensor): nn.Parameter(tensor.to("meta"), False) for tensor in network.parameters()}
-        peak = cpu_peak_bytes(record_call(recorder, copy.deepcopy(network, without_values).to("meta"), [clip]).run)
+        twin = copy_with_routing(network, without_values).to("meta")
+        peak = cpu_peak_bytes(record_call(recorder, twin, [clip]).run)
     held = {id(tensor): tensor.nbytes for tensor in (*network.parameters(), *network.buffers())}
     return max(peak - sum(held.values()), 0)

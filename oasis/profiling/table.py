@@ -1,7 +1,9 @@
 """The table of `oasis flops`, for every kind of model: costs by part, and time by kind of operator."""
 
 import json
+import re
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
@@ -12,11 +14,14 @@ import oasis
 from oasis.core import files
 from oasis.core.files import cells, tables
 from oasis.profiling import kinds
+from oasis.profiling.names import lineage
 
 ATTENTION, TRANSFERS = kinds.ATTENTION, kinds.TRANSFERS
 """The types of the rows that have the attention of the part before them, and the weights that move within its calls."""
 MAX_BRIEF_PARTS = 8
 """A brief table lists only this many parts, and one row for all others."""
+CAUSES = 3
+"""How many modules the bound for fusing names."""
 CSV_START = ("module", "type", "parameters", "flops", "macs")
 _IN_FULL_TEXT = ("MACs", "moved MiB", "first calls")
 """The ends of the names of the columns that a brief table leaves out."""
@@ -36,6 +41,7 @@ class CostRow(NamedTuple):
         kinds: Its seconds by kind of operator, from the profiler's run.
         estimated_kinds: Its estimated seconds on a GPU by kind.
         estimated_peak_bytes: The estimated peak memory there.
+        fusable_bytes: The part of `moved_bytes` that is in operators of the kinds `FUSABLE`.
     """
 
     module: str
@@ -51,6 +57,7 @@ class CostRow(NamedTuple):
     kinds: Mapping[str, float] | None = None
     estimated_kinds: Mapping[str, float] | None = None
     estimated_peak_bytes: int | None = None
+    fusable_bytes: int = 0
 
     @property
     def estimated_seconds(self) -> float | None:
@@ -173,7 +180,8 @@ class CostTable:
             blocks.append(self._kinds(rows, "seconds by kind", attrgetter("kinds")))
             blocks.append(self._kinds(rows, "estimated seconds", attrgetter("estimated_kinds")))
             blocks.append([*self.details, *self._on_counting()])
-        blocks.append([*self.gpu_notes, *self._warnings(), *self.notes, self.conclusion or self.routing_bound()])
+        bounds = [*filter(None, [self.fusing_bound()]), self.conclusion or self.routing_bound()]
+        blocks.append([*self.gpu_notes, *self._warnings(), *self.notes, *bounds])
         return "\n\n".join("\n".join(lines) for lines in blocks if lines)
 
     def __str__(self) -> str:
@@ -278,6 +286,38 @@ class CostTable:
             sentence += f", and {_saving(seconds / self.total.estimated_seconds, 'estimated time')}"
         return f"{sentence}. The other attention {others}." if others else f"{sentence}."
 
+    def fusing_bound(self) -> str:
+        """Return a sentence on what fusing could gain: in measured time, estimated time, or else memory traffic."""
+        total = self.total
+        if total.kinds and (seconds := sum(total.kinds.values())):
+            return self._fusing("time", seconds, lambda row: _fusable_seconds(row.kinds))
+        if total.estimated_seconds:
+            return self._fusing(
+                "estimated time", total.estimated_seconds, lambda row: _fusable_seconds(row.estimated_kinds)
+            )
+        return self._fusing("bytes moved", total.moved_bytes, attrgetter("fusable_bytes")) if total.moved_bytes else ""
+
+    def _fusing(self, quantity: str, whole: float, fusable: Callable[[CostRow], float]) -> str:
+        if not (share := fusable(self.total) / whole):
+            return "Fusing can gain nothing: no normalisation, elementwise work or copies were found."
+        causes = ", ".join(
+            f"{name} {amount / whole:.1%}" for name, amount in self._causes(fusable) if amount > whole / 2000
+        )
+        saving = _saving(share, quantity) if "time" in quantity else f"{share:.1%} of the {quantity}"
+        largest = f" Largest: {causes}." if causes else ""
+        return f"Fusing normalisation, elementwise work and copies could save at most {saving}.{largest}"
+
+    def _causes(self, amount_of: Callable[[CostRow], float]) -> list[tuple[str, float]]:
+        """Return the modules with the largest amounts without their children's. Numbered ones count together."""
+        rows = {row.module: row for row in self.rows if row.type not in (ATTENTION, TRANSFERS)}
+        own = defaultdict[str, float](float, {"": amount_of(self.total)})
+        for name, row in rows.items():
+            above = (other for other in lineage(name) if row.depth and other != name and other in rows)
+            own[_without_numbers(name)] += amount_of(row)
+            own[_without_numbers(max(above, key=len, default=""))] -= amount_of(row)
+        largest = sorted(own.items(), key=lambda item: -item[1])[:CAUSES]
+        return [(name or "outside its modules", amount) for name, amount in largest]
+
     def save(self, path: Path, metadata: Mapping[str, Any], of_total: Mapping[str, Any] | None = None) -> None:
         """Write the total and then every row as CSV. `of_total` has further columns for the first row."""
         records = [self._record(row) for row in (self.total, *self.rows, *self._overheads())]
@@ -306,6 +346,14 @@ class CostTable:
             estimated = (kind for kind in columns if kind not in (kinds.FUSED, kinds.OTHER))
             record |= {f"estimated_{columns[kind]}": (row.estimated_kinds or {}).get(kind) for kind in estimated}
         return record
+
+
+def _fusable_seconds(by_kind: Mapping[str, float] | None) -> float:
+    return sum((by_kind or {}).get(kind, 0.0) for kind in kinds.FUSABLE)
+
+
+def _without_numbers(module: str) -> str:
+    return re.sub(r"(?<=\.)\d+(?=\.|$)", "*", module)
 
 
 def _card_columns(card: CardRow) -> dict[str, Any]:

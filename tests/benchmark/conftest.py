@@ -1,6 +1,7 @@
 from collections.abc import Iterator
 
 import pytest
+from bench_methods import use_cost_size
 
 from oasis.score.align.inspection import Inspection
 from oasis.score.align.lag import Sketch
@@ -10,7 +11,7 @@ from oasis.score.align.lag import Sketch
 def small_traced_clip() -> Iterator[None]:
     """Let fvcore trace the OASIS models on fewer tokens; it executes their attention."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("oasis.benchmark.costs.counting.SMALL", (5, 16, 24))
+        patch.setattr("oasis.benchmark.costs.head_study.SMALL", (5, 16, 24))
         yield
 
 
@@ -24,3 +25,9 @@ def no_alignment_check() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("oasis.score.clip.measure_alignment", find_nothing)
         yield
+
+
+@pytest.fixture(autouse=True)
+def small_cost_clip(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A script really runs on the cost clip, which takes minutes at the default size."""
+    use_cost_size(monkeypatch, "2x24x32")

@@ -12,17 +12,18 @@ from pathlib import Path
 import mini_models
 import numpy as np
 import pytest
+from bench_methods import use_cost_size
 from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis.benchmark import runner
-from oasis.benchmark.costs import method_profiling, routing_fidelity, timing
+from oasis.benchmark.costs import head_study, jobs, routing_fidelity
 from oasis.benchmark.entries import MethodEntry
 from oasis.benchmark.leaderboard import columns
+from oasis.benchmark.leaderboard.rows import read_costs
 from oasis.cli import main
 from oasis.core import files
 from oasis.core.files import tables
-from oasis.core.runs.timing.machine import processor_name
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
 
@@ -61,16 +62,16 @@ def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "executable", warm_python)
         patch.setenv("OASIS_WEIGHTS", str(folder / "no-weights"))
-        patch.setattr(timing, "SIZE", (2, 24, 32))
-        patch.setattr(timing, "LENGTHS", (1, 2))
-        patch.setattr(timing, "FRAME", (4, 6))
+        use_cost_size(patch, "2x24x32")
+        patch.setattr(head_study, "LENGTHS", (1, 2))
+        patch.setattr(head_study, "FRAME", (4, 6))
         patch.setattr(routing_fidelity, "RATIOS", (0.6,))
         patch.setattr(routing_fidelity, "SEEDS", 1)
         patch.setattr(routing_fidelity, "FRAMES", 5)
         patch.setattr(routing_fidelity, "CROP", (16, 24))
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
-        patch.setattr(method_profiling, "machine_is_idle", lambda: False)  # else it may be timed again
+        patch.setattr(jobs, "is_idle", lambda _: False)  # else it may be timed again
         mini_models.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         methods = [MethodEntry(source=name) for name in ("oasis", "bicubic", "imdn")]
@@ -112,13 +113,13 @@ def test_the_page_has_a_table_for_each_dataset_and_figures(run: BenchRun) -> Non
     assert "random routing" in page.lower() and "little-routed" in (run.out / "index.html").read_text()
 
 
-def test_networks_and_attention_are_timed_against_a_baseline(run: BenchRun) -> None:
-    rows, fingerprint = tables.read_rows(run.out / "results" / "timings" / "bench-cpu.csv", tables.Timing)
-    assert fingerprint["measured_with"] == "time.perf_counter" and max(row.rounds for row in rows) <= timing.TURNS
-    models = [row for row in rows if row.what == "model"]
-    assert {row.subject for row in models} == {"little-dense", "little-routed", "bicubic"}
-    assert next(row.ratio for row in models if row.subject == models[0].baseline) == 1
-    assert {row.case for row in rows if row.what == "attention"} == {"1x4x6", "2x4x6"}
+def test_every_network_has_its_costs_and_attention_is_timed(run: BenchRun) -> None:
+    names = ("little-dense", "little-routed", "bicubic")
+    dense, routed, bicubic = (read_costs(run.out / "results" / "costs" / f"{name}.json") for name in names)
+    assert dense.flops.value > routed.flops.value > bicubic.flops.value == 0
+    assert min(dense.time.value, routed.time.value) > bicubic.time.value > 0
+    rows, _ = tables.read_rows(run.out / "results" / "timings" / "head-study.csv", tables.Timing)
+    assert {row.case for row in rows} == {"1x4x6", "2x4x6"}
 
 
 @pytest.mark.exhaustive
@@ -135,16 +136,6 @@ def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_
     run.repeat()
     assert (outputs / "little-dense" / "city.mkv").exists()
     assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == modified
-
-
-@pytest.mark.usefixtures("only_tables")
-def test_rows_keep_the_processor_that_timed_them_when_another_machine_resumes(
-    run: BenchRun, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("oasis.benchmark.methods.model.processor_name", lambda device: "another")
-    run.repeat()
-    _, fingerprint = tables.read_rows(run.out / "results/measured/bicubic-vid4-bi.csv", tables.Score)
-    assert fingerprint["bench"]["hardware"] == processor_name("cpu")
 
 
 def test_routings_are_evaluated_again_if_their_rows_are_damaged_or_the_budgets_change(

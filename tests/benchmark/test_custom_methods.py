@@ -7,7 +7,6 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import imageio_ffmpeg
@@ -19,9 +18,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, load_model
-from oasis.benchmark.costs import timing
 from oasis.benchmark.datasets import inputs
-from oasis.benchmark.methods import stopwatch
 from oasis.cli import main
 from oasis.data.degrade import recipes
 from oasis.data.video.source import frame_arrays
@@ -95,7 +92,6 @@ def values(metric: str = "psnr", path: str = "runs/bench/table.csv") -> dict[str
 def empty_folder(tmp_path: Path, warm_processes: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr(
         "oasis.benchmark.leaderboard.figures.write_plots", lambda *_: []
@@ -268,17 +264,6 @@ def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None
 
 
 @pytest.mark.slow
-def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    save(Path("clips/a"), clip(3))
-    monkeypatch.setattr("oasis.benchmark.costs.timing.time_together", lambda *_, **__: pytest.fail("it was timed"))
-    Path("my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
-    methods = ["--method", "bicubic", "--method", "mine=my_vsr.py:upscale"]
-    assert main(["bench", "--data", "clips", *methods, "--metrics", "psnr", "--workers", "1", "--no-timing"]) == 0
-    assert not list(Path("runs/bench/results/timings").glob("*.csv"))
-    assert "file I/O" in Path("runs/bench/table.md").read_text(encoding="utf-8")
-
-
-@pytest.mark.slow
 def test_a_video_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empty_folder: None) -> None:
     save(Path("frames"), clip(3))
     subprocess.run(
@@ -336,25 +321,3 @@ def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: Non
     error = capsys.readouterr().err
     assert error.startswith("error: ") and error.count("\n") == 1
     assert_mentions(error, message)
-
-
-CALL = timing.TimedCall(subject="a", what="model", case=[32, 180, 320], dtype="float32")
-
-
-def test_calls_are_timed_in_interleaved_rounds_after_one_warm_up() -> None:
-    order: list[str] = []
-    calls = {lambda name=name: order.append(name): replace(CALL, subject=name) for name in "ab"}
-    timed_calls = timing.time_calls(calls, 2, "cpu")
-    assert "".join(order) == "ababab" and all(call.seconds > 0 for call in timed_calls)
-    assert [(call.subject, call.turn) for call in timed_calls] == [("a", 0), ("b", 0), ("a", 1), ("b", 1)]
-
-
-def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:
-    def timed(subject: str, turn: int, seconds: float, busy: bool, count: int = 16) -> timing.TimedCall:
-        return replace(CALL, subject=subject, turn=turn, seconds=seconds, busy=busy, count=count)
-
-    calls = [timed("a", 0, 9, True), timed("a", 1, 1, False), timed("a", 1, 2, False, 1), timed("a", 2, 9, True)]
-    rows, busy = timing.timing_rows(calls + [timed("b", n, 2, True) for n in range(3)], "cpu")
-    assert [(row.baseline, row.ratio) for row in rows] == [("a", 1), ("a", 32 / 144)]
-    assert [(row.subject, row.p50, row.rounds) for row in rows] == [("a", 18, 1), ("b", 32, 3)] and busy == ["b"]
-    assert stopwatch.Elapsed(10, 5 * os.cpu_count()).busy and not stopwatch.Elapsed(10, 0.1).busy

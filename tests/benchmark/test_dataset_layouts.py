@@ -59,8 +59,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
-    for step in ("_count_methods", "_time_methods"):  # seconds each, like figures
-        monkeypatch.setattr(f"oasis.benchmark.runner.Bench.{step}", lambda *_: None)
+    monkeypatch.setattr("oasis.benchmark.runner.Bench._measure_costs", lambda *_: None)
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
 
 

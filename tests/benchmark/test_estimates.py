@@ -20,11 +20,9 @@ from oasis.benchmark import runner
 from oasis.benchmark.execution import jobs as execution
 from oasis.benchmark.execution import sampling
 from oasis.benchmark.leaderboard.cells import UNDECIDED
-from oasis.benchmark.methods import command as command_method
-from oasis.benchmark.methods import inference, stopwatch
+from oasis.benchmark.methods import inference
 from oasis.benchmark.planning import plan_summary
 from oasis.benchmark.request import BenchRequest, format_budget
-from oasis.benchmark.store.records import OutputRecord
 from oasis.cli import main
 from oasis.core.files import tables
 from oasis.data.video.reading import read_clip
@@ -243,7 +241,7 @@ def clock(monkeypatch):
     """A clock that only the models advance."""
     clock = SimpleNamespace(now=time.monotonic())
     fake = SimpleNamespace(**vars(time) | dict.fromkeys(("monotonic", "perf_counter"), lambda: clock.now))
-    for module in (execution, runner, sampling, stopwatch, "oasis.benchmark.methods.inference"):
+    for module in (execution, runner, sampling, "oasis.benchmark.costs.jobs", "oasis.benchmark.methods.inference"):
         monkeypatch.setattr(f"{getattr(module, '__name__', module)}.time", fake)
     monkeypatch.setattr(runner, "PUBLISHING_SECONDS", 1e9)
     clock.taking = lambda seconds: lambda count: setattr(clock, "now", clock.now + seconds * count)
@@ -365,22 +363,3 @@ def test_a_custom_metric_is_sampled_briefly_and_scored_again_after_an_edit(capsy
 
 def _values(sample):
     return np.array(list(dict(sample).values()))
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("only_tables")
-def test_a_time_that_was_taken_with_tf32_is_left_out_and_the_caption_says_why(monkeypatch):
-    write_clips(["a"], frames=2)
-    Path("copy.sh").write_text('echo >> calls.log; cp clips/gt/a.mkv "$2"')
-    methods = {"new": "bash copy.sh {input} {output} 1", "old": "bash copy.sh {input} {output} 2"}
-    with monkeypatch.context() as patch:  # as an earlier version stored it
-        earlier = {"hardware": "A100", "is_tf32_off": False}
-        patch.setattr(command_method, "OutputRecord", lambda **fields: OutputRecord(**fields | earlier))
-        run({"old": methods["old"]})
-    result = run(methods)
-    assert len(Path("calls.log").read_text().splitlines()) == 2
-    (table,) = result.tables
-    column = [column.key for column in table.columns].index("time")
-    assert {line.method: bool(line.cells[column].text) for line in table.lines} == {"new": True, "old": False}
-    assert "TF32 off" in table.columns[column].note
-    assert any("old" in caveat and "TF32" in caveat for caveat in table.caveats)

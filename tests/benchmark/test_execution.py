@@ -47,7 +47,6 @@ run = partial(oasis.bench, data="clips", metrics="psnr,sharpness", timing=False,
 @pytest.fixture(autouse=True)
 def clips(tmp_path, monkeypatch, undrawn):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr("oasis.benchmark.planning.planner.FRAMES_FOR_WORKERS", 0)
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     Path("clips").mkdir()

@@ -20,6 +20,7 @@ import mini_models
 import pytest
 import torch
 import torch.nn.functional as F
+from bench_methods import use_cost_size
 from hypothesis import Phase, assume, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
@@ -289,9 +290,7 @@ def full_length(kind):
 @pytest.mark.parametrize(("kind", "length"), [*map(full_length, EDITS), *((kind, 3) for kind in SHORT)])
 def test_any_history_gives_the_table_of_a_fresh_folder(kind, length, tmp_path, monkeypatch, record_property):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(
-        "oasis.benchmark.costs.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8)
-    )
+    use_cost_size(monkeypatch, "2x180x320" if kind in ("file", "function") else "2x8x8")
     monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     steps = []

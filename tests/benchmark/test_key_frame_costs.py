@@ -1,4 +1,4 @@
-"""A reduced model shows how it ran, and what it spent on the dataset of each table."""
+"""A reduced model shows how it ran, and what it spends on the real frames of the cost clip."""
 
 import pytest
 import torch
@@ -6,7 +6,6 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
-from oasis.benchmark.costs import timing
 from oasis.benchmark.leaderboard.measured import scored_datasets
 from oasis.data.video.target import write_clip
 from oasis.networks.deploy.calibration import Pass, collect_statistics
@@ -30,22 +29,17 @@ class Net(nn.Module):
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize(("speed", "share"), [(0, 1 / 9), (1, 2 / 9)])
 @pytest.mark.sampled(2)
-def test_flops_and_time_follow_the_dataset(speed, share, tmp_path, monkeypatch):
-    monkeypatch.setattr(timing, "TURNS", 1)
+def test_the_costs_of_key_frames_follow_the_cost_clip(speed, share, tmp_path):
     noise = torch.rand(1, 3, 3, 5, generator=torch.Generator().manual_seed(0))
     scene = (50 + 150 * F.interpolate(noise, scale_factor=64, mode="bicubic")[0]).byte()
     (tmp_path / "gt").mkdir()
     write_clip(tmp_path / "gt/pan.mkv", torch.stack([scene.narrow(2, speed * t, 256) for t in range(9)]), 25)
     models = {name: oasis.load_model(Net(), value_range="0..1", key_frames=name == "keys") for name in ("all", "keys")}
-    for _ in range(2):  # the second run is cached
-        result = oasis.bench(models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", version="1")
-        (scored,) = scored_datasets(result.rows).values()
-        keys = [column.key for column in scored.table.columns]
-        cells = {line.method: dict(zip(keys, line.cells, strict=True)) for line in scored.table.lines}
-        assert cells["keys"]["flops"].value / cells["all"]["flops"].value == pytest.approx(share, abs=1e-3)
-        assert cells["all"]["memory"].value == 4 * (3 * 180 * 320 * (1 + 1 + 16) + 9)
-        assert not cells["keys"]["memory"].text
-        assert all(cells[name]["time"].value == stated.seconds for (name, _), stated in scored.conditions.items())
+    result = oasis.bench(models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", cost_size="9x48x64")
+    whole, keys = (result.rows.records[f"results/measured/{name}-gt.csv"] for name in models)
+    assert whole.flops.value == 18 * 48 * 64 and whole.memory.value == 4 * (3 * 48 * 64 * (1 + 1 + 16) + 9)
+    assert keys.flops.value == pytest.approx(share * whole.flops.value)
+    assert keys.parameters == whole.parameters == 9 and keys.time.value > 0 and keys.memory.value > 0
 
 
 @pytest.mark.slow

@@ -30,7 +30,6 @@ HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(
 @pytest.fixture
 def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[BenchClip]:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     result = []
     for seed, name in enumerate("ab"):
         write_clip(lq := Path(f"{name}.mkv"), mini_models.moving(3, 12, 16, seed=seed), 25)

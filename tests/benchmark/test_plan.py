@@ -63,12 +63,9 @@ def test_simulated_8_gpus_and_64_cores_are_all_used_within_the_memory(memory):
     assert max(sum(job.needs.memory for job in jobs) for jobs in together) <= memory * GB
 
 
-def test_simulated_inference_shares_64_cores_unless_it_is_timed():
+def test_simulated_inference_shares_64_cores():
     cpus = replace(SERVER, gpus=())
     assert max(sum(job.kind == "upscale" for job in jobs) for jobs in moments(forecast(cpus))) == 8
-    timed = moments(forecast(cpus, timed=frozenset(["videolq"])))
-    assert {len(jobs) for jobs in timed if any(job.kind == "upscale" for job in jobs)} == {1}
-    assert max(map(len, timed)) == 64
 
 
 @pytest.mark.parametrize("common", [False, True])

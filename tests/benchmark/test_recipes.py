@@ -93,7 +93,7 @@ def test_a_special_case_runs_apart_and_editing_it_repeats_only_its_clips() -> No
             f"command: run.sh {{input_clips}} {{output}}\nspecial_cases: [{{frames: [3, 4], arguments: {word}}}]",
         )
         assert_copies(method_of("mine.yaml", clone="clone"), *clips)
-    assert calls() == ["clip0000 clip0001 warmup", "clip0000 old", "clip0000 new"]
+    assert calls() == ["clip0000 clip0001", "clip0000 old", "clip0000 new"]
 
 
 def test_a_script_that_downloads_gets_one_short_call_first() -> None:

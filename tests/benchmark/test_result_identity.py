@@ -11,15 +11,16 @@ from unittest import mock
 import mini_models
 import pytest
 import torch.nn.functional as F
+from bench_methods import costs_of, use_cost_size
 from messages import assert_mentions, raises_about
 
 import oasis
-from oasis.benchmark.costs import timing
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.methods import inference, model_summary
 from oasis.benchmark.planning import scores
 from oasis.core import files
 from oasis.core.provenance import file_hashes
+from oasis.core.runs.store import Store
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
 
@@ -48,7 +49,7 @@ run = partial(oasis.bench, data="clips", metrics="psnr@rgb", timing=False, versi
 @pytest.fixture(autouse=True)
 def gt(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
+    use_cost_size(monkeypatch, "2x180x320")
     monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     clips = {name: mini_models.moving(FRAMES, 64, 64, seed=seed) for seed, name in enumerate("ab")}
@@ -83,7 +84,7 @@ def test_an_edit_is_named_and_neither_a_revert_nor_a_new_name_computes_anything(
     run({"mine": code(1)}, sample=2)
     assert_mentions(capsys.readouterr().err, "net.py changed replaced-1")
     assert set(exported().scores["dataset"]) == {"clips+estimates"}
-    assert list(exported().costs["parameters"]) == [exported().cards["mine"].parameters] == [3]
+    assert costs_of(exported())["mine"].parameters == exported().cards["mine"].parameters == 3
     replaced = rows.load(Path("runs/bench/replaced-1/results"), Path("runs/bench/replaced-1/methods"))
     assert (replaced.summary["mean"].item(), replaced.costs["parameters"].item()) == pytest.approx((first, 24))
     Path("loads.log").unlink()
@@ -130,20 +131,19 @@ def test_sampled_scores_follow_the_pixels_of_a_run_without_cache():
 
 @pytest.mark.slow
 def test_other_metrics_seeds_and_budgets_lose_no_result(monkeypatch):
-    monkeypatch.setattr(timing, "TURNS", 1)
     run("bicubic", sample=2, seed=1, metrics="ssim@y", timing=True)
     run("bicubic", sample=2, metrics="ssim@y")
     result = run("bicubic", budget="1h")
-    assert list(result.values["measure"]) == ["psnr"] and result.rows.timings.empty
+    assert list(result.values["measure"]) == ["psnr"] and costs_of(result.rows)["bicubic"].time.value is None
     kept = exported()
     assert dict(kept.summary[["measure", "dataset"]].to_numpy()) == {"psnr@rgb": "clips", "ssim@y": "clips+estimates"}
-    assert list(kept.timings["subject"]) == ["bicubic"]
+    assert costs_of(kept)["bicubic"].time.value > 0
     assert not list(Path("runs/bench").glob("replaced-*"))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_sampled_time_leaves_out_the_start_of_each_clip(size, monkeypatch):
+def test_the_speed_for_the_forecast_leaves_out_the_start_of_each_clip(size, monkeypatch):
     clock = mock.Mock(now=0.0, calls=0)
     monkeypatch.setattr(inference, "time", mock.Mock(perf_counter=lambda: clock.now))
     build_stack = inference.build_stack
@@ -157,8 +157,9 @@ def test_a_sampled_time_leaves_out_the_start_of_each_clip(size, monkeypatch):
         return frames
 
     monkeypatch.setattr(inference, "build_stack", start)
-    (conditions,) = run({"mine": frame_wise(work)}, sample=size).rows.conditions.values()
-    assert conditions.seconds == 2
+    run({"mine": frame_wise(work)}, sample=size)
+    paths = Path("runs/bench/work/.oasis-results/outputs").rglob("*.json")
+    assert {Store(path.parent).get(path.stem)["frame_seconds"] for path in paths} == {2}
 
 
 @pytest.mark.slow
@@ -271,7 +272,7 @@ def test_the_results_of_an_earlier_version_are_kept_but_never_given_to_another_m
     (stored,) = Path("runs/bench/results").glob("*/mine-gt.csv")
     content = stored.read_bytes()
     run("bicubic")
-    assert stored.read_bytes() == content and list(exported().timings["subject"]) == ["mine"]
+    assert stored.read_bytes() == content and costs_of(exported())["mine"].time.value > 0
     run({"mine": frame_wise()})
-    assert set(exported().scores["dataset"]) == {"clips"} and exported().timings.empty
+    assert set(exported().scores["dataset"]) == {"clips"} and costs_of(exported())["mine"].time.value is None
     assert [path.read_bytes() for path in Path("runs/bench").glob("replaced-*/results/*/mine-gt.csv")] == [content]

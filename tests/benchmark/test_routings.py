@@ -6,11 +6,11 @@ from pathlib import Path
 import mini_models
 import pytest
 import torch
+from bench_methods import costs_of, use_cost_size
 from messages import raises_about
 
 import oasis
 from oasis.attention.patterns import GLOBAL, parse_pattern
-from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
@@ -35,8 +35,7 @@ BENCH = ["bench", "--data", "data", "--metrics", "psnr", "--workers", "1"]
 @pytest.fixture(autouse=True)
 def lq(tmp_path, monkeypatch, undrawn):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(timing, "SIZE", (5, 32, 32))
-    monkeypatch.setattr(timing, "TURNS", 1)
+    use_cost_size(monkeypatch, "5x32x32")
     frames = mini_models.moving(2, 32, 32)
     for role, scale in (("lq", 1), ("gt", 4)):
         Path("data", role).mkdir(parents=True)
@@ -56,8 +55,7 @@ def output(name):
 
 
 def flops(result):
-    costs = result.rows.costs.query("phase == 'total' and kind == 'executed'")
-    return dict(costs[["subject", "flops"]].to_numpy())
+    return {name: record.flops.value for name, record in costs_of(result.rows).items()}
 
 
 @pytest.mark.slow
@@ -69,7 +67,7 @@ def test_each_routing_of_an_oasis_model_gets_a_row_with_its_pixels_flops_and_tim
     routings = ["none", "window-8x8/routing.json", "window-2x2/routing.json"]
     result = oasis.bench({"m": "model"}, routing={"m": routings}, data="data", metrics="psnr")
     names = ["m-dense", "m-window-8x8", "m-window-2x2"]
-    assert list(result.rows.timings["subject"]) == names
+    assert all(costs_of(result.rows)[name].time.value for name in names)
     assert flops(result)[names[0]] > flops(result)[names[1]] > flops(result)[names[2]]
     assert result.values["value"].nunique() == 3
     assert main(["upscale", "data/lq/a", "up.mkv", "--model", "model", "--routing", routings[2]]) == 0

@@ -80,25 +80,25 @@ def test_one_call_caches_all_its_clips_and_shares_its_time() -> None:
     a, b, c = make_clip("a"), make_clip("b", 4), make_clip("c")
     first, resumed = (method_of("copy.sh {input_clips} {output}") for _ in range(2))
     first.expect([a, b])
-    seconds = first.output(a).elapsed.seconds
-    assert resumed.cached_output(b).elapsed.seconds == pytest.approx(2 * seconds)
+    seconds = first.output(a).record.seconds
+    assert resumed.cached_output(b).record.seconds == pytest.approx(2 * seconds)
     assert_copies(resumed, a, b, c)
     resumed.delete_output(c)
     assert_copies(resumed, c)
-    assert calls() == ["clip0000 clip0001 warmup", "clip0000", "clip0000"]
+    assert calls() == ["clip0000 clip0001", "clip0000", "clip0000"]
 
 
 def test_a_command_that_is_told_the_size_runs_once_per_size() -> None:
     method = method_of("copy.sh {input_clips} {output} {output_width}x{output_height}x{scale}")
     assert_copies(method, make_clip("a"), make_clip("b", height=20), make_clip("c"))
-    assert calls() == ["clip0000 clip0001 warmup 22x17x1", "clip0000 22x20x1"]
+    assert calls() == ["clip0000 clip0001 22x17x1", "clip0000 22x20x1"]
 
 
 def test_a_failed_call_keeps_its_complete_outputs_and_the_other_clips_run_alone() -> None:
     write("copy.sh", COPY + '; ! truncate -s 60 "$2"/input/clip0001/*1.png')
     with pytest.warns(UserWarning, match="status 1 on b"):
         assert_copies(method_of("copy.sh {input_clips} {output}"), make_clip("a"), make_clip("b"))
-    assert calls() == ["clip0000 clip0001 warmup", "clip0000"]
+    assert calls() == ["clip0000 clip0001", "clip0000"]
 
 
 def test_padding_is_given_to_the_script_and_removed_from_its_output() -> None:
@@ -268,10 +268,8 @@ def test_a_program_of_the_clone_and_a_misspelled_one_are_no_values_of_variables(
     assert begins_with_variable("CUDA_VISIBLE_DEVICES=1 dove") and not begins_with_variable("DOVE=dove --seed 1")
 
 
-def test_a_command_runs_with_tf32_off_and_cannot_turn_it_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_is_scored_with_tf32_off_whatever_it_sets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NVIDIA_TF32_OVERRIDE", "1")
     write("copy.sh", 'echo $NVIDIA_TF32_OVERRIDE >> calls; cp -r "$1" "$2"')
-    assert_copies(method_of(f"copy.sh{PLACEHOLDERS}"), make_clip("a"))
+    assert_copies(method_of(f"NVIDIA_TF32_OVERRIDE=1 copy.sh{PLACEHOLDERS}"), make_clip("a"))
     assert calls() == ["0"]
-    with raises_about("NVIDIA_TF32_OVERRIDE"):
-        method_of(f"NVIDIA_TF32_OVERRIDE=1 copy.sh{PLACEHOLDERS}")

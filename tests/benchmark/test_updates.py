@@ -13,14 +13,13 @@ import mini_models
 import pytest
 import torch
 import torch.nn.functional as F
+from bench_methods import use_cost_size
 from code_edits import edited_code, with_statement
 from messages import raises_about
 
 import oasis
 from oasis.benchmark import progress
-from oasis.benchmark.costs import timing
-from oasis.benchmark.methods import command, inference, script_profiler
-from oasis.benchmark.methods.script_costs import SizeCount
+from oasis.benchmark.methods import inference
 from oasis.benchmark.store import legacy
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
@@ -37,7 +36,7 @@ INFERENCE = "benchmark/methods/inference.py"
 @pytest.fixture(autouse=True)
 def clips(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(timing, "SIZE", (2, 8, 8))
+    use_cost_size(monkeypatch, "2x8x8")
     monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     Path("clips").mkdir()
@@ -87,27 +86,6 @@ def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_rev
         assert (upscaled, edited) == ("ba", run(out="fresh")[0]) and edited != before
         assert [path.name for path in Path("runs/bench/results/measured").iterdir()] == ["mine-clips.csv"]
     assert run() == (before, "")
-
-
-@pytest.mark.slow
-def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_outputs(monkeypatch):
-    def flops(counter):
-        count = SizeCount(flops=int(counter), table_flops=int(counter))
-        monkeypatch.setattr(script_profiler, "hash_of_counter", lambda: counter)
-        monkeypatch.setattr(script_profiler.ScriptProfiler, "count", lambda *_: count)
-        result = oasis.bench({"mine": "run.sh {input} {output}"}, data="pairs", metrics="psnr", timing=False)
-        (conditions,) = result.rows.conditions.values()
-        return conditions.flops
-
-    Path("run.sh").write_text('echo called >> calls.log; cp "$1"/* "$2"')
-    for role, bit in {"gt": 0, "lq": 1}.items():
-        Path("pairs", role).mkdir(parents=True)
-        write_clip(f"pairs/{role}/a", read_clip("clips/a").frames ^ bit, 25)
-    monkeypatch.setattr(command.Reports, "obstacle", "")
-    before = flops("1000")
-    with edited_code({"profiling/scripts/costs.py": with_statement}):
-        assert flops("2000") == 2 * before
-    assert Path("calls.log").read_text().split() == ["called"]
 
 
 @pytest.mark.slow

@@ -14,8 +14,7 @@ import torch.nn.functional as F
 from messages import assert_mentions
 
 import oasis
-from oasis.benchmark import runner
-from oasis.benchmark.costs import timing
+from oasis.benchmark.methods.model import ModelMethod
 from oasis.cli import main
 from oasis.core.observer.reports import VARIABLE
 from oasis.data.video.target import write_clip
@@ -64,18 +63,16 @@ def test_a_command_ends_when_oasis_is_killed():
     wait_until(all_have_ended)
 
 
-def test_the_scores_are_in_the_table_before_the_timing_which_is_planned_and_shows_its_progress(monkeypatch, capsys):
-    monkeypatch.setattr(timing, "SIZE", (2, 24, 32))
-    monkeypatch.setattr(timing, "PROGRESS_SECONDS", 0)
-    monkeypatch.setattr(runner, "PUBLISHING_SECONDS", 0)
-    monkeypatch.setattr(timing, "frames_per_round", lambda *_: 100)
-    tables, time_calls = [], timing.time_calls
+def test_the_scores_are_in_the_table_before_a_slow_cost_job_which_the_plan_announces(monkeypatch, capsys):
+    monkeypatch.setattr(ModelMethod, "cost_seconds", lambda *_, **__: 720)
+    tables, measure_costs = [], ModelMethod.measure_costs
 
-    def observed(*arguments):
+    def observed(*arguments, **options):
         tables.append(Path("runs/bench/table.md").read_text())
-        return time_calls(*arguments)
+        return measure_costs(*arguments, **options)
 
-    monkeypatch.setattr(timing, "time_calls", observed)
-    result = oasis.bench({"near": lambda frames: F.interpolate(frames, scale_factor=4)}, data="clips", metrics="psnr")
-    assert f"{result.values['value'][0]:.2f}" in tables[0] and len(result.rows.timings) == 1
-    assert_mentions(capsys.readouterr().err, "timing follows 12 min done left")
+    monkeypatch.setattr(ModelMethod, "measure_costs", observed)
+    methods = {"near": lambda frames: F.interpolate(frames, scale_factor=4)}
+    values = oasis.bench(methods, data="clips", metrics="psnr", cost_size="2x24x32").values
+    assert f"{values['value'][0]:.2f}" in tables[0] and values["model_seconds_per_frame"][0] > 0
+    assert_mentions(capsys.readouterr().err, "costs 2x24x32 12 min")

@@ -12,15 +12,16 @@ from pathlib import Path
 
 import pytest
 import torch
-from bench_methods import method_of
+from bench_methods import method_of, use_cost_size
 from mini_models import moving
 
 import oasis
+from oasis.benchmark.leaderboard.rows import read_costs
 from oasis.benchmark.methods.inference import upscale
 from oasis.cli import main
-from oasis.core.files import tables
 from oasis.data.video.target import write_clip
 from oasis.networks import loader
+from oasis.profiling.record import MEASURED
 
 pytestmark = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")]
 NET = """
@@ -55,13 +56,13 @@ def test_flops_times_a_model(dtype: str, capsys: pytest.CaptureFixture[str]) -> 
         total = next(csv.DictReader(file))
     assert int(total["macs"]) == 2 * 16 * 16 * 9 * (3 * 16 + 16 * 48)
     assert total["hardware"] == torch.cuda.get_device_name() and total["dtype"] == dtype
-    assert total["tf32"].lower() == "false" and int(total["peak_bytes"]) > 0
+    assert total["tf32"].lower() == "true" and int(total["peak_bytes"]) > 0
     lacks_kernels = "standin_gpu" in sys.modules
     assert (total["convolution_seconds"] == "") == ("CUPTI" in capsys.readouterr().out) == lacks_kernels
 
 
 def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
+    use_cost_size(monkeypatch, "2x24x32")
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     give_children_the_device(monkeypatch)
     methods = {"bicubic": "bicubic", "mine": loader.load("net.py:Net").model.network}
@@ -70,9 +71,9 @@ def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> N
         for device in ("cpu", "cuda")
     )
     assert list(on_cuda.values["value"]) == pytest.approx(list(on_cpu.values["value"]), abs=0.01)
-    rows, metadata = tables.read_rows(Path("cuda/results/timings/bench-cuda.csv"), tables.Timing)
-    assert {(row.subject, row.device) for row in rows} == {("bicubic", "cuda"), ("mine", "cuda")}
-    assert metadata["tf32"] is False
+    mine = read_costs(Path("cuda/results/costs/mine.json"))
+    assert mine.time.hardware == torch.cuda.get_device_name() and mine.tf32 == "convolutions"
+    assert mine["memory"].protocol == MEASURED and mine["memory"].value > 0
 
 
 @pytest.mark.parametrize("name", [pytest.param("tiny", marks=pytest.mark.exhaustive), "tiny-routed"])

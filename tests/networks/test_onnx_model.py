@@ -11,6 +11,7 @@ import onnxruntime
 import pytest
 import torch
 import torch.nn.functional as F
+from bench_methods import costs_of, use_cost_size
 from mini_models import moving
 from onnx import TensorProto, helper, numpy_helper
 from onnxruntime import quantization
@@ -230,7 +231,7 @@ def test_upscale_and_flops_take_a_file(tmp_path: Path, window_file: Path, capsys
 def test_bench_scores_counts_and_times_a_file(
     tmp_path: Path, window_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
+    use_cost_size(monkeypatch, "2x24x32")
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     gt = moving(6, 64, 96)
     for name in ("gt", "lq"):
@@ -245,9 +246,9 @@ def test_bench_scores_counts_and_times_a_file(
     result = oasis.bench(methods, data=tmp_path / "data", metrics="psnr", out=tmp_path / "out", device="cpu")
     scores = result.values.query("measure == 'psnr'")["value"]
     assert len(scores) == 3 and scores.max() - scores.min() < 0.01
-    assert list(result.rows.costs["flops"]) == [2 * 2 * 24 * 32 * 12 * 15 * 9] * 3
+    assert [x.flops.value for x in costs_of(result.rows).values()] == [2 * 24 * 32 * 12 * 15 * 9] * 3
     assert list(result.values.dropna(subset="peak_memory_bytes")["method"].unique()) == ["torch"]
-    assert set(result.rows.timings["subject"]) == set(methods)
+    assert all(costs_of(result.rows)[name].time.value for name in methods)
 
 
 def in_onnxruntime(model: bytes | Path, image: Tensor) -> Tensor:

@@ -7,10 +7,10 @@ from pathlib import Path
 import pandas as pd
 import pytest
 import torch
+from bench_methods import use_cost_size
 from mini_models import moving
 
 from oasis import networks
-from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import weights
 from oasis.data.video.reading import read_clip
@@ -55,8 +55,7 @@ def test_upscale_writes_what_the_network_computes(name: str) -> None:
 @pytest.mark.exhaustive
 @pytest.mark.usefixtures("warm_processes")
 def test_bench_scores_all_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(timing, "SIZE", (2, 32, 32))
-    monkeypatch.setattr(timing, "TURNS", 1)
+    use_cost_size(monkeypatch, "2x32x32")
     write_clips("clips", 2, 64)
     assert oasis(f"bench --data clips --methods bicubic,{','.join(NETWORKS)} --metrics psnr_y --workers 1") == 0
     scores = pd.read_csv("runs/bench/table.csv").query("measure == 'psnr'").set_index("method")["value"]

@@ -16,7 +16,7 @@ from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
 from oasis.profiling.gpu.accuracy import VIDEO_MODELS, accuracy_of
 from oasis.profiling.gpu.devices import CARDS, load_gpu
-from oasis.profiling.latency import _peak_allocation
+from oasis.profiling.latency import peak_allocation
 
 pytestmark = pytest.mark.usefixtures("default_tf32")
 FORECASTS = Path(__file__).parents[2] / "reports" / "results" / "gpu" / "forecasts.csv"
@@ -93,7 +93,7 @@ def test_the_record_equals_a_real_run_in_flops_and_torchs_allocator_in_memory():
     model, x = nn.Sequential(*blocks).requires_grad_(False), torch.rand(4096, 64)
     held = sum(tensor.nbytes for tensor in (x, *model.parameters()))
     real, estimate = count_flops(model, x), oasis.forecast(model, x)
-    assert real.peak_by_module[""] == pytest.approx(held + _peak_allocation(lambda: model(x), x.device), rel=0.02)
+    assert real.peak_by_module[""] == pytest.approx(held + peak_allocation(lambda: model(x), x.device), rel=0.02)
     assert (estimate.count.by_module, estimate.peak_bytes) == (real.by_module, real.peak_by_module[""])
 
 

@@ -16,7 +16,7 @@ from oasis.cli import main
 from oasis.profiling.flops import record_call
 from oasis.profiling.idle import remedies
 from oasis.profiling.idle.page import draw_memory
-from oasis.profiling.latency import _peak_allocation
+from oasis.profiling.latency import peak_allocation
 from oasis.profiling.recording import variables
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.scripts.cost_table import redundancy_of_trace
@@ -64,7 +64,7 @@ def program_of(statements):
 
 
 def measured_peak(network, x):
-    return _peak_allocation(lambda: network(x), CPU)
+    return peak_allocation(lambda: network(x), CPU)
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -75,7 +75,7 @@ def test_the_rows_add_up_to_the_real_peak_and_dropping_a_holder_frees_its_row(se
     network, x = program_of(statements), torch.rand(4, 1024, generator=torch.Generator().manual_seed(seed))
     peak = measured_peak(network, x)
     recorded = []
-    observed = _peak_allocation(lambda: recorded.append(record_call(Recorder(finds_holders=True), network, [x])), CPU)
+    observed = peak_allocation(lambda: recorded.append(record_call(Recorder(finds_holders=True), network, [x])), CPU)
     assert observed == pytest.approx(peak, rel=0.002)
     rows = redundancy_of_trace(Trace(Metadata("program"), recorded)).memory.peak_rows
     assert sum(row.bytes for row in rows) == pytest.approx(peak, rel=0.02)

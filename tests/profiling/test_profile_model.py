@@ -4,6 +4,7 @@ import csv
 import functools
 import threading
 import time
+from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
 from pathlib import Path
@@ -399,3 +400,22 @@ def test_the_conversions_around_a_users_network_are_not_charged_to_it():
     direct = forecast(network, torch.empty(1, 3, 8, 512, 512, device="meta"))
     assert profile.forecast.peak_bytes == pytest.approx(direct.peak_bytes, rel=1e-3)
     assert profile.forecast.seconds == pytest.approx(direct.seconds)
+
+
+def test_the_bound_for_fusing_is_the_share_of_elementwise_work_and_names_its_modules():
+    blocks = nn.Sequential(*(nn.Sequential(nn.Conv2d(3, 3, 1, bias=False), nn.Tanh()) for _ in range(2)))
+    network = nn.Sequential(OrderedDict(blocks=blocks, up=nn.Conv2d(3, 48, 1, bias=False), shuffle=nn.PixelShuffle(4)))
+    convolutions, tanhs, shuffle = 2 * (3 + 3) + (3 + 48), 2 * (3 + 3), 48 + 48  # values read and written per pixel
+    moved = convolutions + tanhs + shuffle
+    assert (
+        f"could save at most {(tanhs + shuffle) / moved:.1%} of the bytes moved. "
+        f"Largest: shuffle {shuffle / moved:.1%}, blocks.*.* {tanhs / moved:.1%}.\n"
+    ) in profile_model(network, (1, 256, 256)).table()
+    assert "Fusing can gain nothing" in profile_model(nn.Conv2d(3, 3, 1), (1, 8, 8)).table()
+
+
+def test_a_published_network_is_channels_last_only_on_a_cpu():
+    model = SingleImage("mine", 4, upsampler()).with_channels_last_on_cpu()
+    assert model.network[0].weight.stride() == (27, 1, 9, 3)
+    model.use_layout_for("cuda")
+    assert model.network[0].weight.stride() == (27, 9, 3, 1)

@@ -15,7 +15,7 @@ import oasis
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.module_costs import forecast_trace
-from oasis.profiling.latency import _peak_allocation
+from oasis.profiling.latency import peak_allocation
 
 pytestmark = pytest.mark.usefixtures("default_tf32")
 
@@ -179,7 +179,7 @@ def test_no_buffer_is_missing_that_torch_makes_on_a_cpu(name):
     call, shapes = BUFFERS[name]
     inputs = [torch.rand(shape) for shape in shapes]
     with torch.no_grad():
-        measured = _peak_allocation(lambda: call(*inputs), torch.device("cpu"))
+        measured = peak_allocation(lambda: call(*inputs), torch.device("cpu"))
     # The CPU's fused attention has a block of scores for each thread.
     estimated = on_gpu(call, *inputs)[1].peak_bytes - sum(tensor.nbytes for tensor in inputs)
     assert 0.95 * measured - 2**17 < estimated < 1.3 * measured

@@ -6,9 +6,9 @@ import pandas as pd
 import pytest
 import torch
 import torch.nn.functional as F
+from bench_methods import use_cost_size
 
 import oasis
-from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.video.reading import read_clip
@@ -98,7 +98,7 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
         assert ((read_clip(f"{is_equal}.mkv").frames.int() - expected).abs().max() <= 1) == is_equal
     if model == "net.py:Net":
         assert key_frames_of(oasis.load_model("out/reduced/model.onnx").model) is None
-        monkeypatch.setattr(timing, "SIZE", (18, 48, 32))
+        use_cost_size(monkeypatch, "18x48x32")
         for out, method in {"bench": "--method fast=out/reduced", "listed": "--methods out/reduced"}.items():
             assert main(f"bench --data {workspace}/gt {method} --metrics psnr --out {out}".split()) == 0
             assert all(

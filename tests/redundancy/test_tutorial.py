@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
+from bench_methods import use_cost_size
 
 NOTEBOOK = Path(__file__).parents[2] / "docs" / "tutorial.ipynb"
 
@@ -12,7 +13,7 @@ NOTEBOOK = Path(__file__).parents[2] / "docs" / "tutorial.ipynb"
 @pytest.mark.usefixtures("counted_time", "warm_processes", "clips_made_once")
 def test_the_tutorial_ends_with_a_figure_a_smaller_model_and_a_table(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
+    use_cost_size(monkeypatch, "2x24x32")
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     names = {"__name__": "tutorial"}
     for cell in json.loads(NOTEBOOK.read_text(encoding="utf-8"))["cells"]:

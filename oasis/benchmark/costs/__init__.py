@@ -1,1 +1,1 @@
-"""Parameters, FLOPs and runtime of models. Start at `method_profiling`."""
+"""The cost job of each method (`jobs`), and the study of OASIS's heads that a default run adds."""

@@ -27,8 +27,6 @@ from oasis.core.runs import limits
 from oasis.core.runs.executor import Executor
 from oasis.data.video.source import frame_arrays
 
-REMARK = "reuses outputs and times from earlier code of OASIS, which gave the same pixels in a check"
-
 
 @dataclass(frozen=True, eq=False)
 class _Outdated:
@@ -88,9 +86,9 @@ class CodeCheck:
         if not self._checked:
             return set()
         items = [self._item(planner, one) for one in self._checked]
-        planned = planner.forecast_items(items, self.rows, executor.resources)
+        planned = planner.forecast_items(items, executor.resources)
         free = limits.free_disk(self.rows[0].prepared.work)
-        seconds = sum(one.output.elapsed.seconds for one in self._checked if one.output.elapsed)
+        seconds = sum(one.output.record.seconds or 0.0 for one in self._checked)
         if any(planned.obstacles(free)) or time.monotonic() + 2 * seconds > deadline:
             return set()
         for line in self.describe():
@@ -119,8 +117,7 @@ class CodeCheck:
         fresh = first.row.outputs[first.clip.name].record
         for one in (one for one in self._outdated if one not in self._checked):
             record = one.output.record
-            remarks = list(dict.fromkeys([*record.remarks, REMARK]))
-            confirmed = replace(record, code=fresh.code, remarks=remarks, has_environment=True)
+            confirmed = replace(record, code=fresh.code, is_confirmed=True, has_environment=True)
             store.add(self.method.output_key(one.clip), replace(confirmed, files={**record.files, **fresh.files}))
             if output := self.method.cached_output(one.clip):
                 one.row.set_output(one.clip.name, output)

@@ -100,7 +100,7 @@ class Sampling:
         start = time.monotonic()
         deadline = self._extended(deadline)
         was_predictable = chosen.is_predictable
-        planned = self.planner.forecast_items(chosen.items(), self.rows, self.resources)
+        planned = self.planner.forecast_items(chosen.items(), self.resources)
         if obstacle := next(planned.obstacles(limits.free_disk(self.rows[0].prepared.work)), None):
             logger.info(f"warning: the sample grows no further: {obstacle}")
             return False

@@ -51,5 +51,4 @@ def _record_of_table(listed: list[dict[str, str]], page: str, stored: rows.Rows)
         planned=planned,
         is_sampled=bool(sampled),
         metrics=dict(metrics),
-        timed=sorted(set(stored.timings["subject"])),
     )

@@ -8,11 +8,12 @@ from typing import Any, NamedTuple, Self
 from oasis.benchmark.entries import MethodEntry
 from oasis.benchmark.experiment.file import as_yaml
 from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.store import legacy
 from oasis.core import runs
 from oasis.core.runs.store import Store
 from oasis.errors import UserError
 
-FORMAT = 1
+FORMAT = 2
 _NAME = "last-run"
 _PRESENTATION = ("name", "workdir", "methods", "reported", "tables", "figures")
 
@@ -101,7 +102,7 @@ class RunRecord:
         is_sampled: Whether only a sample was asked for.
         is_joined: Whether `oasis report` made it from other runs.
         metrics: The metrics that the run shows, by score file.
-        timed: The rows that it timed apart from the datasets.
+        is_timed: Whether its tables show runtimes.
         errors: The mean squared error of routed outputs to the dense ones, for 0..1, by dataset and row.
         clips: The clips by dataset and name.
     """
@@ -114,7 +115,7 @@ class RunRecord:
     is_sampled: bool = False
     is_joined: bool = False
     metrics: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    timed: Sequence[str] = ()
+    is_timed: bool = True
     errors: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
     clips: Mapping[str, Mapping[str, RecordedClip]] = field(default_factory=dict)
 
@@ -123,6 +124,7 @@ class RunRecord:
         """Return the record in the folder of a run, or None if there is none."""
         if (stored := Store(folder / "results").get(_NAME)) is None:
             return None
+        stored = legacy.current_run(stored)
         if stored.pop("format", None) != FORMAT:
             raise UserError(f"{folder} was written by a later version of OASIS; update OASIS")
         stored["rows"] = [RecordedRow(**row) for row in stored["rows"]]

@@ -115,7 +115,7 @@ def paper_caption(table: BoardTable, sources: Sequence[BoardTable]) -> str:
         sentences.append(f"{FRAGMENT}\N{NO-BREAK SPACE}Only part of the dataset")
     if any(line.is_reported for line in table.lines):
         sentences.append(f"{REPORTED}\N{NO-BREAK SPACE}Reported by others{_ranking_of_reported(table)}")
-    sentences += dict.fromkeys(filter(None, [*map(_short_definition, table.columns), *map(_hardware, table.columns)]))
+    sentences += dict.fromkeys(filter(None, [*map(_short_definition, table.columns), *table.cost_settings]))
     return " ".join(f"{sentence}." for sentence in sentences)
 
 
@@ -131,11 +131,6 @@ def _short_definition(column: Column) -> str:
     if column.measure is not None and column.measure.unit.startswith("x1e"):
         return f"{name} {column.brief}, {column.unit}" if column.brief else f"{name} is {column.unit}"
     return column.brief and f"{name} {column.brief}"
-
-
-def _hardware(column: Column) -> str:
-    hardware = column.note.partition(", on ")[2].partition(", with")[0]
-    return f"Runtime is on {hardware}" if column.key == "time" and hardware else ""
 
 
 def _definition(column: Column) -> str:

@@ -5,9 +5,11 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Any, NamedTuple, Self, TypeAlias, TypeVar
 
 from oasis.core.runs.formatting import counted
+from oasis.profiling.record import Basis
 from oasis.score.registry import Metric
 
 ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "one": "→\N{NO-BREAK SPACE}1"}
@@ -18,8 +20,6 @@ UNTESTED = "♯"
 UNDECIDED = "◊"
 DOUBTFUL = "‖"
 BUSY = "‡"
-COLD = "¶"
-TILED = "△"
 FRAGMENT = "*"
 REPORTED = "§"
 SIGNS = {
@@ -29,12 +29,9 @@ SIGNS = {
     "±": "95 % sampling bound",
     "≈": "Estimate without a bound",
     BUSY: "Timed on a busy machine",
-    COLD: "Includes warm-up",
-    TILED: "Memory for one tile or chunk",
 }
 """The marks in cells, and their meanings. That of `DOUBTFUL` is in each cell's `doubts`."""
 CAPTION_SENTENCES = 4
-OTHER_HARDWARE = "other machine"
 NOT_SCORED = "not scored"
 GAPS = {"time": "not timed", "flops": "not counted", "memory": "not counted", "parameters": "unknown"}
 Key = TypeVar("Key")
@@ -44,7 +41,8 @@ class Column(NamedTuple):
     """A quantity: its heading, lookup key, direction of improvement and definition.
 
     `measure` is None for columns that are not metrics, such as time. In a table of several datasets, `dataset` is the
-    title of the column's own. `brief` follows the name in a paper's caption, as in "Runtime is per 320x180 frame".
+    title of the column's own. `brief` follows the name in a paper's caption, as in "Runtime is per frame".
+    A cost has a `basis`, and its `setting` is that in words, with the device and the precision.
     """
 
     name: str
@@ -54,6 +52,8 @@ class Column(NamedTuple):
     measure: Metric | None = None
     dataset: str = ""
     brief: str = ""
+    setting: str = ""
+    basis: Basis = Basis()
 
     @property
     def head(self) -> str:
@@ -177,9 +177,14 @@ class BoardTable:
         return f"Covers {counted(frames, 'frame')} of {counted(clips, 'clip')}" if frames else ""
 
     @property
-    def memory_protocol(self) -> list[str]:
-        """The sentence on how the peak memory was obtained, if the table has that column."""
-        return [f"Memory: {column.note}" for column in self.columns if column.key == "memory"]
+    def cost_settings(self) -> list[str]:
+        """The sentences on the clip, the device and the precision of its costs."""
+        names = defaultdict[str, list[str]](list)
+        for column in filter(attrgetter("setting"), self.columns):
+            names[column.setting].append(re.sub(r" \(.*?\)", "", column.name, count=1))
+        if len(names) == 1:
+            return [f"Costs are {setting}" for setting in names]
+        return [f"{' and '.join(names[setting])}: {setting}" for setting in names]
 
     @property
     def is_transposed(self) -> bool:

@@ -1,18 +1,17 @@
-"""Benchmark conditions stored in a score file's fingerprint: dataset coverage, runtime and provenance."""
+"""Benchmark conditions stored in a score file's fingerprint: dataset coverage and provenance."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, fields
 from typing import Any, Self
 
 from oasis.errors import UserError
 
 FIELD = "bench"
+FORMAT = 2
 _READERS: dict[object, Callable[[Any], Any]] = {
     str: str,
-    bool: bool,
     float | None: lambda number: None if number is None else float(number),
     tuple[str, ...]: lambda texts: tuple(map(str, texts)),
-    dict[str, int]: lambda counts: {str(name): int(count) for name, count in counts.items()},
 }
 """What converts a stored value, by the type of its field."""
 
@@ -23,29 +22,19 @@ class Conditions:
 
     Attributes:
         title: The title of a dataset that has no card.
-        size: The size of the input frames, such as "320x180", if all clips have the same.
         weights: The hash of the model's weights, if the benchmark loaded any.
         original_weights: For a reduced model, that of the weights from which it was made.
         part: An addition to the title if the clips are incomplete, such as "first 10 frames".
         warnings: Sentences that cast doubt on a score, with which a caption starts.
         caveats: Other sentences that must accompany the numbers.
         protocol: The chunks, tiles, precision and seed of a model that the benchmark ran.
-        seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
-        model_seconds: Seconds per frame in the model alone; for a script, in its torch modules.
-        is_warm: Whether that time is free of warm-up.
-        is_script: Whether it is a script whose modules were timed.
-        is_tf32_off: Whether it is known to have been timed with TF32 off.
-        busy: Whether other programs were running during the timing.
-        hardware: The CPUs or GPUs on which it was timed, if known.
+        seconds: Seconds per frame from file to file; None for finished outputs and for samples.
         computed: The share of the pixels that key frames left to the network; None without key frames.
-        flops: FLOPs per 320x180 frame of these clips, if they depend on the content or are a script's.
-        peak_bytes: The peak memory, by the size of the input clip, such as "32x180x320" (frames, height, width).
         material: A hash of the clips, with which `oasis bench` recognises its cached rows.
         made_by: A hash of the method and metrics, for the same purpose.
     """
 
     title: str = ""
-    size: str = ""
     weights: str = ""
     original_weights: str = ""
     part: str = ""
@@ -53,15 +42,7 @@ class Conditions:
     caveats: tuple[str, ...] = ()
     protocol: str = ""
     seconds: float | None = None
-    model_seconds: float | None = None
-    is_warm: bool = False
-    is_script: bool = False
-    is_tf32_off: bool = False
-    busy: bool = False
-    hardware: str = ""
     computed: float | None = None
-    flops: float | None = None
-    peak_bytes: dict[str, int] = field(default_factory=dict)
     material: str = ""
     made_by: str = ""
 
@@ -80,4 +61,4 @@ class Conditions:
 
     def added_to(self, fingerprint: Mapping[str, Any]) -> dict[str, Any]:
         """Return a fingerprint that states these conditions."""
-        return {**fingerprint, FIELD: asdict(self)}
+        return {**fingerprint, FIELD: {"format": FORMAT, **asdict(self)}}

@@ -1,83 +1,112 @@
-"""Runtime and FLOPs of each method per 320x180 input frame, and its peak memory, from the stored results."""
+"""The columns of costs, from the record of each method. A column shows only values of one clip and protocol."""
 
 import re
-from collections import Counter
-from functools import lru_cache
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Generic
 
-import pandas as pd
-
-from oasis.benchmark.leaderboard.rows import Rows
+from oasis.benchmark.leaderboard.cells import BUSY, COSTS, ColumnWithCells, Key, TableCell, cost_cell
 from oasis.core.runs.formatting import counted
+from oasis.profiling.record import QUANTITIES, Basis, CostRecord, Quantity, describe_missing
 
-ONE_RUN = ["file", "what", "case", "device", "cache"]
-"""Times are compared only if all of these are equal."""
-TIMED = "180x320"
-"""The preferred input size (height x width) for timings; its 4x output is 1280x720."""
-
-
-@lru_cache(maxsize=1)
-def seconds_per_frame(rows: Rows) -> pd.DataFrame:
-    """Return the seconds per output frame by method, which apply to all datasets.
-
-    They come from the timing run with the most scored methods, preferring runs on input of size `TIMED`.
-    """
-    timings = rows.timings
-    runs = timings[(timings["phase"] == "total") & (timings["frames"] > 0)]
-    runs = runs[runs["what"].isin(("model", "pipeline"))]
-    runs = runs[runs["subject"].isin(rows.summary["method"])]
-    runs = runs.drop_duplicates([*ONE_RUN, "subject"])
-    runs = runs.assign(**{name: runs[name] / runs["frames"] for name in ("p20", "p50", "p80")})
-    groups = [part for _, part in runs.groupby(ONE_RUN, sort=True)]
-    usual = [part for part in groups if str(part["case"].iloc[0]).endswith(f"x{TIMED}")]
-    return max(usual or groups, key=len, default=runs).set_index("subject")
+_BRIEFS = {"flops": "are per frame", "time": "is per frame", "memory": "is the peak"}
+_NOTES = {
+    "flops": "per input frame, counting 2 per multiply-add",
+    "time": "the median of the warm seconds per input frame in the model, without loading and file I/O",
+    "memory": "the peak of tensors and weights",
+}
 
 
-def flops_per_frame(costs: pd.DataFrame) -> "pd.Series[float]":
-    """Return FLOPs per `TIMED` frame by method: executed FLOPs where available, and otherwise fvcore's count."""
-    totals = costs[(costs["phase"] == "total") & costs["case"].astype(str).str.endswith(f"x{TIMED}")]
-    by_kind = {kind: part.drop_duplicates("subject").set_index("subject") for kind, part in totals.groupby("kind")}
-    preferred = [by_kind[kind] for kind in ("executed", "fvcore") if kind in by_kind]
-    counts = pd.concat(preferred or [totals.set_index("subject")])
-    counts = counts[~counts.index.duplicated()]
-    return counts["flops"] / counts["case"].map(lambda case: int(case.partition("x")[0])).astype(float)
+@dataclass
+class CostColumns(Generic[Key]):
+    """The costs of the rows of one table, with the `titles` of these."""
+
+    records: Mapping[Key, CostRecord]
+    titles: Mapping[Key, str]
+
+    @cached_property
+    def _shown(self) -> dict[str, dict[Key, Quantity]]:
+        """For each quantity, the values on the basis that most rows have."""
+        shown = {}
+        for key in QUANTITIES:
+            known = {row: record[key] for row, record in self.records.items() if record[key].value is not None}
+            counts = Counter(quantity.basis for quantity in known.values())
+            basis = max(sorted(counts), key=lambda basis: (counts[basis], bool(basis.size)), default=None)
+            shown[key] = {row: quantity for row, quantity in known.items() if quantity.basis == basis}
+        return shown
+
+    def column(self, key: str) -> ColumnWithCells:
+        """Return one of the `QUANTITIES`."""
+        shown = self._shown[key]
+        cells = {row: TableCell(gap="not comparable") for row, record in self.records.items() if record[key].value}
+        cells |= {row: _cell(key, self.records[row]) for row in shown}
+        if not shown:
+            return COSTS[key][0], cells
+        basis = next(iter(shown.values())).basis
+        brief = ", ".join(filter(None, (_BRIEFS[key], basis.protocol))) if basis.protocol or key == "flops" else ""
+        note = ", ".join(filter(None, (basis.size and _NOTES[key], _describe(basis))))
+        return COSTS[key][0]._replace(note=note, brief=brief, setting=self._setting(key), basis=basis), cells
+
+    def _setting(self, key: str) -> str:
+        """Return the clip, the device and the precision of a column."""
+        records = {row: self.records[row] for row in self._shown[key]}
+        size = next(iter(records.values()))[key].size
+        devices = {row: short_hardware(record.device) for row, record in records.items()}
+        precisions = {row: _precision(record) for row, record in records.items()}
+        parts = size and f"for {describe_clip(size)}", self._most("on", devices), self._most("in", precisions)
+        return ", ".join(filter(None, parts))
+
+    def _most(self, word: str, texts: Mapping[Key, str]) -> str:
+        """Return the text that most rows have, and the exceptions."""
+        titles = defaultdict[str, list[str]](list)
+        for row in filter(texts.get, texts):
+            titles[texts[row]].append(self.titles[row])
+        if not titles:
+            return ""
+        usual, *others = sorted(titles, key=lambda text: (-len(titles[text]), text))
+        exceptions = "; ".join(f"{', '.join(titles[text])}: {text}" for text in others)
+        return f"{word} {usual} ({exceptions})" if others else f"{word} {usual}"
+
+    def caveats(self) -> Iterator[tuple[Key, str]]:
+        """Yield the rows with what limits their costs, and with the reason for each value that they lack."""
+        for row, record in self.records.items():
+            reasons = {key: _why_missing(record[key]) for key in QUANTITIES if row not in self._shown[key]}
+            yield from ((row, f"No {missing}") for missing in describe_missing(reasons))
+            yield from ((row, caveat) for caveat in record.caveats)
 
 
-def memory_clip(rows: Rows, dataset: str) -> str:
-    """Return the clip size for which most methods on a dataset have a peak memory, or "". No other is shown."""
-    files = rows.scores["file"][rows.scores["dataset"] == dataset].unique()
-    sizes = Counter(size for file in files for size in rows.conditions[file].peak_bytes)
-    return max(sizes, key=lambda size: (sizes[size], size.endswith(f"x{TIMED}"), size), default="")
+def _why_missing(quantity: Quantity) -> str:
+    if quantity.value is None:
+        return quantity.reason
+    return f"its value ({_describe(quantity.basis)}) is not comparable with the others; run it again with them"
 
 
-def frame_size(clip: str) -> str:
-    """Return "320x180" for a clip of "32x180x320"."""
-    return "x".join(reversed(clip.split("x")[1:]))
+def _describe(basis: Basis) -> str:
+    size, protocol, hardware = basis
+    parts = protocol, size and f"for {describe_clip(size)}", hardware and f"on {short_hardware(hardware)}"
+    return ", ".join(filter(None, parts))
 
 
-def describe_clip(clip: str) -> str:
-    """Return "32 frames of 320x180" for "32x180x320"."""
-    return f"{counted(int(clip.partition('x')[0]), 'frame')} of {frame_size(clip)}"
+def _cell(key: str, record: CostRecord) -> TableCell:
+    value = record[key].value or 0.0
+    if key != "time":
+        return cost_cell(key, value, f"{value:.4g}" if key == "flops" else f"{value:,.0f} bytes")
+    spread = "{:.3g} to {:.3g} s in {} rounds".format(*record.spread, record.rounds) if record.rounds > 1 else ""
+    return cost_cell(key, value, spread, BUSY if record.is_busy else "")
 
 
-def is_split(clip: str, protocol: str) -> bool:
-    """Return whether a protocol in the words of `InferenceProtocol` cuts a clip of this size into chunks or tiles."""
-    limits = (r"(\d+)(?:-frame chunks| frames per call)", r"x(\d+) tiles", r"(\d+)x\d+ tiles")
-    pairs = zip(limits, map(int, clip.split("x")), strict=True)
-    return any(int(limit) < length for pattern, length in pairs for limit in re.findall(pattern, protocol))
+def _precision(record: CostRecord) -> str:
+    if record.tf32 is None or "float32" not in record.precision:
+        return record.precision
+    return f"{record.precision} with TF32 {record.tf32 or 'off'}"
 
 
-def describe_memory(clip: str) -> str:
-    """Return how the peak memory on a clip of this size was obtained."""
-    size = describe_clip(clip)
-    return f"the peak of tensors and weights in a model's largest call on {size}, counted for its dtype and device"
-
-
-def describe_timing(runs: pd.DataFrame) -> str:
-    """Return how the times of `seconds_per_frame` were taken."""
-    first = runs.iloc[0]
-    clip = f"{frame_size(first['case'])} input frame in a {first['case'].partition('x')[0]}-frame clip"
-    rounds = " to ".join(map(str, sorted({runs["rounds"].min(), runs["rounds"].max()})))
-    return f"seconds per {clip}, median of {rounds} rounds"
+def describe_clip(size: str) -> str:
+    """Return "32 input frames of 320x180" for "32x180x320"."""
+    frames, height, width = size.split("x")
+    return f"{counted(int(frames), 'input frame')} of {width}x{height}"
 
 
 def short_hardware(name: str) -> str:

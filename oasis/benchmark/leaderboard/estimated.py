@@ -17,8 +17,6 @@ from oasis.score.registry import Metric
 class EstimatedDataset(ScoredDataset):
     """A `ScoredDataset` whose cells have sampling errors."""
 
-    file_time_label = "seconds per frame, estimated from the sample"
-
     @cached_property
     def _sampled(self) -> dict[tuple[str, str], SampledMean]:
         """The samples by metric and method."""

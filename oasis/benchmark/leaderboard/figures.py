@@ -59,6 +59,8 @@ def find_plots(rows: Rows) -> list[Plot]:
         if part["sampling_error"].notna().any():
             bars += "; vertical bars are 95 % bounds of the sampling error"
         text = f"Top left is better{bars}."
+        if absent := part["absent"].iloc[0]:
+            text += f" Not shown, for lack of a runtime or of this score: {absent}."
         plots.append(Plot(name, "Quality against runtime", text, draw_quality, part, str(dataset)))
     titles = _FULL_SIZE | {name: card.title for name, card in rows.cards.items()}
     plots += [
@@ -74,7 +76,7 @@ def find_plots(rows: Rows) -> list[Plot]:
             "FLOPs by component",
             "Per frame upscaled from 320x180 to 1280x720, computed from tensor shapes at 2 FLOPs per multiply-add.",
             draw_flops,
-            flops_by_part(rows.costs).replace({"subject": titles}),
+            flops_by_part(rows.costs.replace({"subject": titles})),
         ),
         Plot(
             "attention",
@@ -111,13 +113,14 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
             continue
         means = scored.means[scored.means["complete"] & (scored.means["kind"] == KINDS["measured"])]
         points = means[means["measure"] == column.key].merge(_seconds_as_in_table(scored), on="method")
+        absent = [line.title for line in scored.table.lines if line.method not in set(points["method"])]
         if len(points) > 1:
-            hardware = costs.short_hardware(scored.hardware)
+            hardware = costs.short_hardware(scored.costs.column("time")[0].basis.hardware)
             xlabel = "\non ".join(filter(None, (COSTS["time"][0].name, hardware)))
             extent = "part of " if scored.parts else ""
             ylabel = f"{column.head}\non {extent}{scored.title}"
             points["network"] = points["method"].map(scored.networks)
-            parts.append(points.assign(xlabel=xlabel, ylabel=ylabel, better=column.better))
+            parts.append(points.assign(xlabel=xlabel, ylabel=ylabel, better=column.better, absent="; ".join(absent)))
     if not parts:
         return pd.DataFrame()
     both = pd.concat(parts, ignore_index=True)
@@ -130,11 +133,13 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
 
 
 def _seconds_as_in_table(scored: ScoredDataset) -> pd.DataFrame:
-    """Return the runtimes that the table of a dataset shows, all by one protocol."""
-    timed = costs.seconds_per_frame(scored.rows)[["p20", "p50", "p80"]]
-    if on_dataset := {method: seconds for (method, _), seconds in scored.seconds_on_dataset.items()}:
-        timed = pd.DataFrame(dict.fromkeys(timed.columns, on_dataset))
-    return timed.drop(list(scored.timed_elsewhere | scored.unranked_times)).rename_axis("method").reset_index()
+    """Return the runtimes that the table of a dataset shows, with their spread."""
+    rows = []
+    for entry, cell in scored.costs.column("time")[1].items():
+        if cell.text:
+            low, high = scored.costs.records[entry].spread or (cell.value, cell.value)
+            rows.append((entry[0], low, cell.value, high))
+    return pd.DataFrame(rows, columns=["method", "p20", "p50", "p80"])
 
 
 def draw_quality(table: pd.DataFrame) -> Figure:
@@ -172,7 +177,8 @@ def draw_fidelity(table: pd.DataFrame) -> Figure:
 
 def flops_by_part(counted: pd.DataFrame) -> pd.DataFrame:
     """Return the executed GFLOPs per 320x180 input frame of the OASIS models, by component."""
-    rows = counted[counted["case"].astype(str).str.endswith(f"x{costs.TIMED}") & (counted["kind"] == "executed")]
+    rows = counted[counted["case"].astype(str).str.endswith("x180x320") & (counted["kind"] == "executed")]
+    rows = rows.drop_duplicates(["subject", "phase", "part", "layer"], keep="last")
     is_dit, is_whole_phase = rows["phase"] == "dit", rows["part"] == ""
     is_part_of_dit = is_dit & ~is_whole_phase & ~rows["part"].str.contains(": ")
     is_other_phase = ~is_dit & is_whole_phase & ~rows["phase"].isin(("total", "setup"))

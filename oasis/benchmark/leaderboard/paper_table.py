@@ -82,9 +82,10 @@ def _cost_columns(tables: Sequence[BoardTable], key: str) -> list[ColumnWithCell
     ]
     known = [(method, cell) for _, _, cells in filled for method, cell in cells.items() if cell.text]
     texts = {(method, cell.text) for method, cell in known}
-    if len(texts) > len(dict(known)) or len({(column.note, column.brief) for _, column, _ in filled} - {("", "")}) > 1:
+    if len(texts) > len(dict(known)) or len({column.basis for _, column, _ in filled if column.note}) > 1:
         return [(column._replace(name=f"{column.name} on {dataset}"), cells) for dataset, column, cells in filled]
-    return [(column, cells | dict(known)) for _, column, cells in filled[:1]]
+    fullest_first = sorted(filled, key=lambda entry: -sum(bool(cell.text) for cell in entry[2].values()))
+    return [(column, cells | dict(known)) for _, column, cells in fullest_first[:1]]
 
 
 def _all_lines(tables: Sequence[BoardTable]) -> dict[Any, Line]:

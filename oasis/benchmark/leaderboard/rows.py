@@ -6,6 +6,7 @@ ranked or compared: those whose metric version, ground truth, input, frame count
 marked. Infinite values (identical frames) are ranked without a confidence interval.
 """
 
+import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from functools import cached_property
@@ -14,18 +15,21 @@ from typing import Any
 
 import pandas as pd
 
-from oasis.benchmark.leaderboard import checks, datasets, statistics
+from oasis.benchmark.leaderboard import checks, datasets, legacy, statistics
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.estimates import SampledMean, add_to_comparisons, add_to_summary, sampled_means
-from oasis.core.files import tables
+from oasis.core import files
+from oasis.core.files import records, tables
 from oasis.core.files.tables import Estimate, Score
 from oasis.data.cards import methods, reported
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
+from oasis.profiling.record import CostRecord
 
 KINDS = {"measured": "measured here", "others": "measured by others"}
 """The folders of score files, and the origin (`kind`) of their values."""
 EFFICIENCY = Path("reported", "efficiency.csv")
+COSTS_FORMAT = 1
 TEXT_COLUMNS = tuple(field.name for field in fields(Score) if field.name not in ("version", "value", "frames"))
 ADDED_COLUMNS = ("kind", "file", "lq_sha256", "region")
 
@@ -41,13 +45,14 @@ class Rows:
         reported: The columns of `reported.Reported` and `reported.Comparable`, and `card`, `card_note`, `file` and
             `line`.
         efficiency: Reported model sizes and runtimes.
-        timings: Measured runtimes, with their `processor`; `busy` marks those taken on a loaded machine.
-        costs: FLOP counts.
+        timings: The times of studies, with their `processor`; `busy` marks those taken on a loaded machine.
+        costs: The FLOPs of OASIS models by component.
         routings: The cost and quality of routing rules.
         fidelity: The fidelity of routings to the dense output.
         cards: The method cards by name.
         problems: Sentences about the rows that are not compared.
         conditions: The benchmark conditions by score file.
+        records: The costs of the method of each score file.
     """
 
     scores: pd.DataFrame
@@ -60,17 +65,19 @@ class Rows:
     cards: dict[str, MethodCard]
     problems: tuple[str, ...]
     conditions: dict[str, Conditions]
+    records: dict[str, CostRecord]
 
     def of_files(self, names: Collection[str]) -> "Rows":
         """Return the rows with only the scores of these files."""
         return self._of_scores(self.scores["file"].isin(names))
 
-    def of_run(self, metrics: Mapping[str, Collection[str]], timed: Collection[str]) -> "Rows":
-        """Return the rows with only some `metrics` of each score file, and the timings of some subjects."""
+    def of_run(self, metrics: Mapping[str, Collection[str]], *, is_timed: bool) -> "Rows":
+        """Return the rows with only some `metrics` of each score file, and with or without their runtimes."""
         pairs = zip(self.scores["file"], self.scores["measure"], strict=True)
         rows = self._of_scores(pd.Series([metric in metrics.get(file, ()) for file, metric in pairs], dtype=bool))
-        is_timed = rows.timings["subject"].isin(timed)
-        return rows if is_timed.all() else replace(rows, timings=rows.timings[is_timed])
+        if is_timed:
+            return rows
+        return replace(rows, records={file: record.without_time() for file, record in rows.records.items()})
 
     def _of_scores(self, chosen: "pd.Series[bool]") -> "Rows":
         if chosen.all():
@@ -124,26 +131,56 @@ def load(results: Path, methods_folder: Path, card: MethodCard | None = None, ot
     score_files = [(path, kind, Score) for path, kind in kind_by_path.values()]
     estimate_files = [(path, KINDS["measured"], Estimate) for path in _csv_files(results / "estimates")]
     efficiency_files = [results / EFFICIENCY] if (results / EFFICIENCY).exists() else []
-    scores, conditions = _read_all_scores(results, [*score_files, *estimate_files], cards)
+    scores, conditions, earlier = _read_all_scores(results, [*score_files, *estimate_files], cards)
+    timings, costs = _read_timings(results), _read_tables(results, _csv_files(results / "costs"), tables.Cost)
+    by_file = dict.fromkeys(conditions, CostRecord()) | legacy.cost_records(earlier, costs, timings)
+    for file, method, kind in scores[["file", "method", "kind"]].drop_duplicates().to_numpy():
+        if (path := costs_path(results, method)).exists():
+            by_file[file] = read_costs(path)
+        if kind != KINDS["measured"]:  # our time would not be that of their run
+            by_file[file] = by_file[file].without_time()
     return Rows(
         scores=scores,
         reported=_read_published_values(results),
         efficiency=_read_tables(results, efficiency_files, reported.Efficiency),
-        timings=_read_timings(results),
-        costs=_read_tables(results, _csv_files(results / "costs"), tables.Cost),
+        timings=timings,
+        costs=costs,
         routings=_read_tables(results, _csv_files(results / "routings"), tables.Routing),
         fidelity=_read_tables(results, _csv_files(results / "fidelity"), tables.Fidelity),
         cards=cards,
         problems=tuple(checks.describe_incomparable_rows(scores)),
         conditions=conditions,
+        records=by_file,
     )
+
+
+def costs_path(results: Path, method: str) -> Path:
+    """Return the file of a method's costs."""
+    return results / "costs" / f"{method}.json"
+
+
+def read_costs(path: Path) -> CostRecord:
+    """Read the costs of a method. Raises UserError if the file is invalid."""
+    try:
+        stored = json.loads(records.read_text(path))
+        if stored.pop("format") != COSTS_FORMAT:
+            raise UserError(f"{path} was written by a later version of OASIS; update OASIS")
+        return CostRecord.of_json(stored)
+    except (AttributeError, KeyError, TypeError, json.JSONDecodeError) as error:
+        raise UserError(f"{path} is no record of costs ({error}); delete it, and run its method again") from error
+
+
+def write_costs(path: Path, record: CostRecord) -> None:
+    """Write the costs of a method."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    files.write_text(path, json.dumps({"format": COSTS_FORMAT, **asdict(record)}, indent=2) + "\n")
 
 
 def _read_all_scores(
     results: Path, score_files: Iterable[tuple[Path, str, type[Score]]], cards: dict[str, MethodCard]
-) -> tuple[pd.DataFrame, dict[str, Conditions]]:
+) -> tuple[pd.DataFrame, dict[str, Conditions], dict[str, legacy.ScoreFile]]:
     parts = []
-    conditions = {}
+    conditions, earlier = {}, {}
     for path, kind, row_type in score_files:
         name = path_in_report(path, results)
         part, fingerprint = read_scores(path, row_type)
@@ -152,6 +189,8 @@ def _read_all_scores(
         if row_type is Estimate:
             part = part.assign(dataset=fingerprint["dataset"] + datasets.ESTIMATES)
         conditions[name] = Conditions.of_fingerprint(fingerprint, name)
+        if file := legacy.ScoreFile.of(fingerprint, is_estimate=row_type is Estimate):
+            conditions[name], earlier[name] = legacy.upgraded(conditions[name], file), file
         hashes = fingerprint.get("lq_sha256") or {}
         inputs = [str(hashes.get(clip, "")) for clip in part["clip"]]
         regions = [str((fingerprint.get("compared") or {}).get(clip, "")) for clip in part["clip"]]
@@ -162,7 +201,7 @@ def _read_all_scores(
     frame = frame.astype(dict.fromkeys((*TEXT_COLUMNS, *ADDED_COLUMNS), "category"))
     frame = frame.sort_values(["dataset", "measure", "kind", "method", "clip"], kind="stable", ignore_index=True)
     checks.check_rows(frame)
-    return checks.mark_incomparable_rows(frame), conditions
+    return checks.mark_incomparable_rows(frame), conditions, earlier
 
 
 def read_scores(path: Path, row_type: type[Score] = Score) -> tuple[pd.DataFrame, dict[str, Any]]:

@@ -1,27 +1,21 @@
 """Build the table of one dataset: mean scores, best and second marks, costs, and the caption."""
 
 import math
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from statistics import mode
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, TypeAlias
 
 import pandas as pd
 
-from oasis.benchmark.leaderboard import captions, columns, costs, datasets
+from oasis.benchmark.leaderboard import captions, columns, datasets
 from oasis.benchmark.leaderboard.captions import IS_MISSING, finding_in, shortened
 from oasis.benchmark.leaderboard.cells import (
-    BUSY,
-    COLD,
     COSTS,
     DOUBTFUL,
     NOT_SCORED,
     NOT_SIGNIFICANT,
-    OTHER_HARDWARE,
-    TILED,
     UNTESTED,
     BoardTable,
     Column,
@@ -34,29 +28,23 @@ from oasis.benchmark.leaderboard.cells import (
     with_ranks,
 )
 from oasis.benchmark.leaderboard.conditions import Conditions
+from oasis.benchmark.leaderboard.costs import CostColumns
 from oasis.benchmark.leaderboard.rows import KINDS, Rows
-from oasis.core.files.tables import KEY_FRAMES_ON
 from oasis.core.runs.formatting import counted
 from oasis.data.cards.methods import MethodCard
+from oasis.profiling.record import QUANTITIES, CostRecord
 from oasis.score import registry
 from oasis.score.align import NOT_ALIGNED
 from oasis.score.registry import Metric
 
 Entry: TypeAlias = tuple[str, str]
 """A method and the origin of its values (see `KINDS`)."""
-FLOPS_NOTE = "per frame upscaled from 320x180 to 1280x720, counting 2 per multiply-add"
 DEMONSTRATION_WEIGHTS = ("1bea4ea4", "1fe255af", "0a5279bf", "c6a45b96")
 """How the hashes of the packaged demonstration models start, in every version."""
 TUNING_SET = "vid4"
 """The dataset on whose crops their training was tuned; see their model card."""
-CONTROL = " was timed on clip "
-"""Marks the stored caveats that compare a routed script with its control. They come first."""
 _RUNTIME = " runs in "
 """Marks the stored caveats that only name a method's runtime."""
-_PLAIN_PROTOCOL = re.compile(r"Protocol: [^;]*|Scored with DOVE's protocol: .*")
-"""The caveats of earlier versions that only repeat the definitions of the columns."""
-
-MODEL_TIME_LABEL = "seconds per frame of these clips in the modules of each model, without loading and file I/O"
 
 
 def badness(value: float, metric: str) -> float:
@@ -81,7 +69,6 @@ class ScoredDataset:
     rows: Rows
     dataset: str
     is_aside: bool = False
-    file_time_label: ClassVar[str] = "seconds per frame of these clips, including file I/O"
 
     @cached_property
     def means(self) -> pd.DataFrame:
@@ -141,7 +128,7 @@ class ScoredDataset:
     def table(self) -> BoardTable:
         """The table, without empty columns."""
         scores = [(column, self._marked_cells(column.key)) for column in self.metric_columns]
-        all_columns: list[ColumnWithCells] = [*scores, self._parameters(), self._flops(), self._times(), self._memory()]
+        all_columns: list[ColumnWithCells] = [*scores, self._parameters(), *map(self._cost_column, QUANTITIES)]
         filled = [(column, cells) for column, cells in all_columns if any(cell.text for cell in cells.values())]
         cells_by_key = {column.key: cells for column, cells in filled}
         sorted_by = self.sort_column.key if self.sort_column else ""
@@ -267,113 +254,27 @@ class ScoredDataset:
         return {(row["method"], row["kind"], row["measure"]): row["reason"] for row in first.to_dict("records")}
 
     @cached_property
-    def _model_seconds(self) -> dict[Entry, float]:
-        """Seconds per frame without loading and file I/O, if there is a script and every timed method has them."""
-        timed = {entry: stated for entry, stated in self.conditions.items() if stated.seconds is not None}
-        seconds = {entry: stated.model_seconds for entry, stated in timed.items() if stated.model_seconds is not None}
-        return seconds if len(seconds) == len(timed) and any(stated.is_script for stated in timed.values()) else {}
+    def costs(self) -> CostColumns[Entry]:
+        """The costs of its rows. Beside methods that have some, one that the benchmark did not run says so."""
+        records = {(row["method"], row["kind"]): self.rows.records[row["file"]] for row in self._records}
+        if any(record[key].value is not None for record in records.values() for key in QUANTITIES):
+            supplied = (entry for entry, stated in self.conditions.items() if not (stated.protocol or stated.seconds))
+            unknown = [entry for entry in supplied if records[entry] == CostRecord()]
+            records |= dict.fromkeys(unknown, CostRecord.withheld("only its outputs were scored"))
+        return CostColumns(records, {entry: self._titles[entry[0]] for entry in records})
 
-    @property
-    def time_label(self) -> str:
-        """What `seconds_on_dataset` are."""
-        if self._cold and not self.unranked_times:
-            return f"{MODEL_TIME_LABEL}, with warm-up"
-        return MODEL_TIME_LABEL if self._model_seconds else self.file_time_label
-
-    @cached_property
-    def seconds_on_dataset(self) -> dict[Entry, float]:
-        """Seconds per frame on this dataset if a method adapts to the content or was not timed apart; else empty."""
-        if self._model_seconds:
-            return self._model_seconds
-        timed = costs.seconds_per_frame(self.rows)
-        seconds = {entry: stated.seconds for entry, stated in self.conditions.items() if stated.seconds is not None}
-        is_adaptive = self._computed or any(stated.flops is not None for stated in self.conditions.values())
-        return seconds if is_adaptive or any(method not in timed.index for method, _ in seconds) else {}
-
-    @cached_property
-    def hardware(self) -> str:
-        """The machine of the time column; of `seconds_on_dataset`, the one that most are from."""
-        if self.seconds_on_dataset:
-            return mode(self.conditions[entry].hardware for entry in self.seconds_on_dataset)
-        runs = costs.seconds_per_frame(self.rows).to_dict("records")
-        return runs[0]["processor"] or runs[0]["device"] if runs else ""
-
-    @cached_property
-    def timed_elsewhere(self) -> set[str]:
-        """The methods whose `seconds_on_dataset` are from another machine, and therefore not shown."""
-        return {entry[0] for entry in self.seconds_on_dataset if self.conditions[entry].hardware != self.hardware}
-
-    @cached_property
-    def _cold(self) -> set[Entry]:
-        return {entry for entry in self._model_seconds if not self.conditions[entry].is_warm}
-
-    @cached_property
-    def unranked_times(self) -> set[str]:
-        """The methods whose time includes warm-up, while that of others does not."""
-        return {method for method, _ in self._cold} if len(self._cold) < len(self._model_seconds) else set()
-
-    @cached_property
-    def _computed(self) -> dict[Entry, float]:
-        return {entry: stated.computed for entry, stated in self.conditions.items() if stated.computed is not None}
-
-    def _time_on_dataset(self, entry: Entry) -> TableCell:
-        cell = cost_cell("time", self.seconds_on_dataset[entry], sign=BUSY if self.conditions[entry].busy else "")
-        if entry[0] in self.timed_elsewhere:
-            return TableCell(exact=cell.text, gap=OTHER_HARDWARE)
-        if entry[0] in self.unranked_times:
-            cell = cell._replace(value=math.nan)  # so that no sorting places it among the others
-        return cell._replace(sign=cell.sign + COLD) if entry in self._cold else cell
-
-    def _times(self) -> ColumnWithCells:
-        cells = {entry: self._time_on_dataset(entry) for entry in self.seconds_on_dataset}
-        timed, note = costs.seconds_per_frame(self.rows), self.time_label
-        size = max(stated.size for stated in self.conditions.values())
-        brief = f"is per {size} input frame" if size else f"is per frame of {self.title}"
-        brief += ", including file I/O" * ("including file I/O" in note)
-        if not cells and len(timed):
-            note, brief = costs.describe_timing(timed), f"is per {costs.frame_size(timed['case'].iloc[0])} input frame"
-            for method, run in timed.iterrows():
-                details, sign = f"{run['p20']:.3g} to {run['p80']:.3g} s", BUSY if run["busy"] else ""
-                cells[str(method), KINDS["measured"]] = cost_cell("time", run["p50"], details, sign)
-            cells = {entry: cell for entry, cell in cells.items() if entry in self.conditions}
-        note = ", on ".join(filter(None, (note, costs.short_hardware(self.hardware))))
-        return _cost_column("time", self._with_tf32_setting(note, cells), brief), cells
-
-    def _with_tf32_setting(self, note: str, timed: Collection[Entry]) -> str:
-        """Add the TF32 setting to the note of the time column, with the commands for which it was not recorded.
-
-        Only models have a protocol, and earlier versions timed them with TF32 off too.
-        """
-        stated = {self._titles[entry[0]]: self.conditions[entry] for entry in timed}
-        unknown = [title for title, conditions in stated.items() if not (conditions.is_tf32_off or conditions.protocol)]
-        if self.seconds_on_dataset and 0 < len(unknown) < len(stated):
-            return f"{note}, with TF32 off, except that an earlier version left it on for {'; '.join(unknown)}"
-        return f"{note}, with TF32 off" if any(conditions.is_tf32_off for conditions in stated.values()) else note
-
-    def _flops(self) -> ColumnWithCells:
-        flops = costs.flops_per_frame(self.rows.costs)
-        counts = {entry: float(flops[entry[0]]) for entry in self.conditions if entry[0] in flops.index}
-        counts |= {entry: stated.flops for entry, stated in self.conditions.items() if stated.flops is not None}
-        counts = {entry: count * self._computed.get(entry, 1) for entry, count in counts.items()}
-        cells = {entry: cost_cell("flops", count, f"{count:.4g}") for entry, count in counts.items()}
-        return _cost_column("flops", FLOPS_NOTE, "are per 320x180 input frame"), self._without_network | cells
+    def _cost_column(self, key: str) -> ColumnWithCells:
+        column, cells = self.costs.column(key)
+        return column, cells if key == "time" else self._without_network | cells
 
     def _parameters(self) -> ColumnWithCells:
+        """Return the counted parameters, or else those of the cards."""
         cells = {}
-        for entry in self.conditions:
-            if (count := self.rows.cards[entry[0]].parameters) is not None:
+        for entry, record in self.costs.records.items():
+            count = self.rows.cards[entry[0]].parameters if record.parameters is None else record.parameters
+            if count is not None:
                 cells[entry] = cost_cell("parameters", count, f"{count:,}")
-        return _cost_column("parameters", "trained parameters"), cells
-
-    def _memory(self) -> ColumnWithCells:
-        clip = costs.memory_clip(self.rows, self.dataset)
-        cells = {}
-        for entry, stated in self.conditions.items():
-            if peak := stated.peak_bytes.get(clip):
-                sign = TILED if costs.is_split(clip, stated.protocol) else ""
-                cells[entry] = cost_cell("memory", peak, f"{peak:,} bytes", sign)
-        texts = (costs.describe_memory(clip), f"is the peak on {costs.describe_clip(clip)}") if clip else ("", "")
-        return _cost_column("memory", *texts), self._without_network | cells
+        return COSTS["parameters"][0]._replace(note="trained parameters"), cells
 
     def _of_methods(self, notes: Iterable[tuple[str, str]]) -> Iterator[str]:
         """Yield each text once, with the titles of its methods unless it holds for all."""
@@ -428,25 +329,19 @@ class ScoredDataset:
     def _caveats(self) -> Iterator[str]:
         yield from self._coverage()
         stored = dict.fromkeys(text for stated in self.conditions.values() for text in stated.caveats)
-        shown = (text for text in stored if _RUNTIME not in text and not _PLAIN_PROTOCOL.fullmatch(text))
-        yield from sorted(shown, key=lambda text: CONTROL not in text)
+        yield from grouped((self._titles[method], text) for (method, _), text in self.costs.caveats())
+        yield from (text for text in stored if _RUNTIME not in text)
 
     def _remarks(self) -> Iterator[str]:
-        notes = []
-        timed = costs.seconds_per_frame(self.rows)
-        timed = timed[timed.index.isin([] if self.seconds_on_dataset else self._titles)]
+        notes = [(entry[0], f"The costs cover {x.covers}") for entry, x in self.costs.records.items() if x.covers]
         for (method, _), stated in self.conditions.items():
             notes += [(method, f"Run in {text.partition(_RUNTIME)[2]}") for text in stated.caveats if _RUNTIME in text]
             if stated.protocol:
                 notes.append((method, f"Run on {stated.protocol}"))
             if stated.computed is not None:
-                notes.append((method, f"With key frames, FLOPs count {100 * stated.computed:.0f} % of the pixels"))
-        for method, run in timed.iterrows():
-            if run["baseline"] != mode(timed["baseline"]):
-                notes.append((str(method), "Timed in another run than the others"))
-            if KEY_FRAMES_ON in run["backend"]:
-                notes.append((str(method), f"FLOPs are per key frame, and the time is for {run['backend']}"))
-        notes += [(method, "Timed on another machine, so the time is left out") for method in self.timed_elsewhere]
+                notes.append(
+                    (method, f"With key frames, the network computes {100 * stated.computed:.0f} % of the pixels")
+                )
         return self._of_methods(notes)
 
     def _omitted_metrics(self, shown_keys: Collection[str]) -> Iterator[str]:
@@ -456,10 +351,6 @@ class ScoredDataset:
                 reason = next(text for (_, _, metric), text in self._reasons.items() if metric == column.key)
                 reason = reason.partition("; you can get ")[0]  # a report is no place for advice on downloads
                 yield f"{column.name}{IS_MISSING}({reason.replace('`', '')})"  # tables show texts as they are
-
-
-def _cost_column(key: str, note: str, brief: str = "") -> Column:
-    return COSTS[key][0]._replace(note=note, brief=brief)
 
 
 def _value_cell(row: Mapping[Any, Any], metric: Metric, reason: str) -> TableCell:

@@ -13,7 +13,7 @@ from oasis.benchmark.leaderboard import tables
 from oasis.benchmark.leaderboard.cells import ARROWS, BoardTable, TableCell, fixed_decimals
 from oasis.benchmark.leaderboard.datasets import title
 from oasis.benchmark.leaderboard.measured import scored_datasets
-from oasis.benchmark.leaderboard.rows import Rows
+from oasis.benchmark.leaderboard.rows import Rows, costs_path
 from oasis.benchmark.leaderboard.statistics import why_no_winner
 from oasis.core import files
 from oasis.core.pages.html import TEMPLATES, file_names, link_address, render_template
@@ -204,5 +204,7 @@ def _best_method_with_frames(board_tables: list[BoardTable], clips: list[dict[st
 def _source_hashes(rows: Rows, root: Path) -> list[tuple[str, str]]:
     """Return name and hash of every file behind the page; the hash is "" for files outside the folder `root`."""
     dataframes = (rows.scores, rows.reported, rows.efficiency, rows.timings, rows.costs, rows.routings, rows.fidelity)
-    names = sorted({str(file) for table in dataframes for file in pd.unique(table["file"])})
+    used = {str(file) for table in dataframes for file in pd.unique(table["file"])}
+    costs = (costs_path(Path("results"), method) for method in pd.unique(rows.scores["method"]))
+    names = sorted(used | {path.as_posix() for path in costs if (root / path).is_file()})
     return [(name, files.sha256(root / name) if (root / name).is_file() else "") for name in names]

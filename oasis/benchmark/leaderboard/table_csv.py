@@ -5,23 +5,25 @@ from typing import Any
 
 import pandas as pd
 
-from oasis.benchmark.leaderboard import costs, datasets
+from oasis.benchmark.leaderboard import datasets
 from oasis.benchmark.leaderboard.cells import COSTS, TEST, BoardTable, Line, TableCell
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.benchmark.leaderboard.measured import measured_tables
 from oasis.benchmark.leaderboard.rows import Rows
 from oasis.core.files import cells
+from oasis.profiling.record import CostRecord
 from oasis.score import registry
 
 CSV_COLUMNS = (
     *("set", "input", "method", "measure", "protocol", "value"),
     *("clips", "clips_of", "frames", "status", "reason", "sampling_error"),
 )
-TIME_COLUMNS = ("model_seconds_per_frame", "file_to_file_seconds_per_frame", "model_time_is_warm")
-"""They follow `CSV_COLUMNS` if the modules of a script were timed."""
-MEMORY_COLUMNS = ("peak_memory_bytes", "peak_memory_clip")
-"""They come next if the peak memory of any method was counted."""
+RECORD_COLUMNS = (
+    *("model_seconds_per_frame", "file_to_file_seconds_per_frame", "model_time_is_warm"),
+    *("peak_memory_bytes", "peak_memory_clip", "flops_per_frame", "cost_size"),
+)
+"""The costs at full precision. Only the time from file to file is not from the cost job."""
 COST_COLUMNS = {"parameters": "params_m", "flops": "flops_g", "time": "runtime_s_per_frame", "memory": "memory_mib"}
 PRINTED_COLUMNS = (
     "dataset_title",
@@ -34,6 +36,7 @@ PRINTED_COLUMNS = (
     *COST_COLUMNS.values(),
 )
 """The last columns of table.csv and of leaderboard.csv."""
+ALL_COLUMNS = (*CSV_COLUMNS, *RECORD_COLUMNS, *PRINTED_COLUMNS)
 PrintedKey = tuple[str, str, str, str]
 """The dataset, metric, method and kind of a score."""
 
@@ -66,24 +69,14 @@ def _rank(cell: TableCell) -> dict[str, Any]:
     return {"mark": "second"} if cell.second else {}
 
 
-def csv_columns(rows: Rows) -> tuple[str, ...]:
-    """Return the columns of `value_rows`."""
-    conditions = [rows.conditions[file] for file in rows.scores["file"].unique()]
-    times = TIME_COLUMNS if any(stated.is_script for stated in conditions) else ()
-    memory = MEMORY_COLUMNS if any(stated.peak_bytes for stated in conditions) else ()
-    return (*CSV_COLUMNS, *times, *memory, *PRINTED_COLUMNS)
-
-
 def value_rows(rows: Rows, tables: Sequence[BoardTable] = ()) -> list[dict[str, Any]]:
-    """Return a row of `csv_columns` for every dataset, method and metric, at full precision.
+    """Return a row of `ALL_COLUMNS` for every dataset, method and metric, at full precision.
 
     `status` is "ok", "estimate", "incomplete" (only some clips have a value), or else the status of the clips.
     Only an estimate can have a `sampling_error`. The marks are those of `tables`, by default of the leaderboard.
     """
     expected = rows.scores.groupby("dataset", observed=True)["clip"].nunique()
     groups = rows.scores.groupby(["dataset", "method", "measure"], observed=True)
-    columns = csv_columns(rows)
-    memory_clips = {dataset: costs.memory_clip(rows, str(dataset)) for dataset in expected.index}
     printed = printed_fields(tables or measured_tables(rows))
     values = []
     for (dataset, method, metric), part in groups:
@@ -92,19 +85,20 @@ def value_rows(rows: Rows, tables: Sequence[BoardTable] = ()) -> list[dict[str, 
             reason = row["reason"].replace(NOT_SAMPLED, f"some clips are {NOT_SAMPLED}")
             row |= {"value": mean.value, "status": "estimate", "sampling_error": mean.bound.error}
             row["reason"] = "; ".join(filter(None, (mean.bound.reason, reason)))
-        row |= _stated_costs(rows.conditions[part["file"].iloc[0]], str(dataset), memory_clips[dataset])
+        file = part["file"].iloc[0]
+        row |= _stated_costs(rows.records[file], rows.conditions[file])
         row |= printed.get((str(dataset), str(metric), str(method), part["kind"].iloc[0]), {})
-        values.append({name: row.get(name) for name in columns})
+        values.append({name: row.get(name) for name in ALL_COLUMNS})
     return values
 
 
-def _stated_costs(stated: Conditions, dataset: str, memory_clip: str) -> dict[str, Any]:
-    """Return the `TIME_COLUMNS` and `MEMORY_COLUMNS`. A model that computed only a sample has no file-to-file time."""
-    is_sampled = dataset.endswith(datasets.ESTIMATES) and stated.model_seconds is not None and not stated.is_script
-    is_warm = None if stated.model_seconds is None else stated.is_warm
-    peak = stated.peak_bytes.get(memory_clip)
-    values = stated.model_seconds, None if is_sampled else stated.seconds, is_warm, peak, memory_clip if peak else None
-    return dict(zip((*TIME_COLUMNS, *MEMORY_COLUMNS), values, strict=True))
+def _stated_costs(record: CostRecord, stated: Conditions) -> dict[str, Any]:
+    """Return the `RECORD_COLUMNS`."""
+    time, memory, flops = record["time"], record["memory"], record["flops"]
+    is_warm = True if record.rounds else None
+    peak = (int(memory.value), memory.size) if memory.value else (None, None)
+    values = time.value, stated.seconds, is_warm, *peak, flops.value, flops.size or time.size or None
+    return dict(zip(RECORD_COLUMNS, values, strict=True))
 
 
 def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
@@ -136,4 +130,4 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
 
 def as_csv(rows: Rows, tables: Sequence[BoardTable] = ()) -> str:
     """Return `value_rows` as CSV."""
-    return cells.csv_of_rows(csv_columns(rows), (list(row.values()) for row in value_rows(rows, tables)))
+    return cells.csv_of_rows(ALL_COLUMNS, (list(row.values()) for row in value_rows(rows, tables)))

@@ -8,11 +8,9 @@ from collections.abc import Iterator, Sequence
 
 from oasis.benchmark.leaderboard.cells import (
     BUSY,
-    COLD,
     NOT_SIGNIFICANT,
     SIGNS,
     TEST,
-    TILED,
     UNDECIDED,
     UNTESTED,
     BoardTable,
@@ -31,11 +29,7 @@ _LEADS = {
     UNTESTED: "Best, with too few clips for a significance test",
     UNDECIDED: "Best in the sample, which is too small to be sure",
 }
-_COSTS = {
-    BUSY: "Timed on a busy machine",
-    COLD: "Timed with warm-up, and so not comparable with warm times",
-    TILED: SIGNS[TILED],
-}
+_COSTS = {BUSY: SIGNS[BUSY]}
 _NUMBERS = {
     "±": "The number after ± is the 95 % bound of the sampling error",
     "≈": "A number after ≈ is an estimate that has no error bound",
@@ -121,7 +115,7 @@ def _notes(table: BoardTable) -> Iterator[str]:
             yield f"{start}: {'; '.join(titles)}"
     if meanings := [text for sign, text in _NUMBERS.items() if any(sign in cell.text for _, _, cell in cells)]:
         yield ". ".join(meanings)
-    yield from table.memory_protocol
+    yield from table.cost_settings
 
 
 def _fitted_caption(table: BoardTable, width: int) -> list[str]:

@@ -10,9 +10,9 @@ from typing import NamedTuple
 from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import isolation
+from oasis.benchmark.methods.cost_clip import CostClip
 from oasis.benchmark.methods.inference import Written
 from oasis.benchmark.methods.protocol import InferenceProtocol
-from oasis.benchmark.methods.stopwatch import Elapsed
 from oasis.benchmark.store import output_files
 from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.benchmark.store.records import OutputRecord
@@ -22,6 +22,7 @@ from oasis.core.provenance.identity import Identity
 from oasis.core.runs.formatting import list_names
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
+from oasis.profiling.record import CostRecord
 
 
 class MethodOutput(NamedTuple):
@@ -29,7 +30,6 @@ class MethodOutput(NamedTuple):
 
     Attributes:
         path: The file, or None if there is no output.
-        elapsed: The run time, if known.
         cached: Whether it was found in the store.
         error: Why there is no output.
         is_deleted: Whether the file is gone or damaged. Its scores still hold.
@@ -37,7 +37,6 @@ class MethodOutput(NamedTuple):
     """
 
     path: Path | None
-    elapsed: Elapsed | None = None
     cached: bool = False
     error: str = ""
     is_deleted: bool = False
@@ -78,11 +77,6 @@ class Method(ABC):
     def weights(self) -> tuple[str, str]:
         """The hash of its weights, and for a reduced model that of the original's; "" if there are none."""
         return "", ""
-
-    @property
-    def hardware(self) -> str:
-        """The CPU or GPU on which this process would run it, or "" if it does not run."""
-        return ""
 
     @property
     def version(self) -> Identity:
@@ -168,13 +162,11 @@ class Method(ABC):
             path=str(path.relative_to(clip.store.work)),
             sha256=sha256,
             run=self.run,
-            elapsed=written.elapsed,
-            hardware=written.record.hardware or self.hardware,
             code=self._code_of(written),
             has_environment=True,
         )
         clip.store.add(self.output_key(clip), record)
-        return MethodOutput(path, written.elapsed, record=record)
+        return MethodOutput(path, record=record)
 
     def _code_of(self, written: Written) -> str:
         """Return the version of the code of OASIS on which a new output depends."""
@@ -212,8 +204,7 @@ class Method(ABC):
         stored = clip.store.work / record.path
         copies = (stored, clip.output_path(self.name, stored.suffix))  # the user may have deleted the versions
         path = next((path for path in copies if hash_if_readable(path) == record.sha256), None)
-        elapsed = Elapsed(*record.elapsed) if record.elapsed else None
-        return MethodOutput(path or stored, elapsed, True, "", path is None, record)
+        return MethodOutput(path or stored, True, "", path is None, record)
 
     def delete_output(self, clip: BenchClip) -> None:
         """Delete the output of a clip from the work folder. Its record stays, so its scores remain cached."""
@@ -236,21 +227,23 @@ class Method(ABC):
         """Yield notes for the user before the run. Raises UserError if the method suits none of the datasets."""
         return iter(())
 
-    def needs_counting_run(self, clip: BenchClip) -> bool:
-        """Return whether it will run once more for clips of this size, to be counted."""
-        return False
+    @property
+    def why_no_costs(self) -> str:
+        """Why no cost job need be tried, or ""."""
+        return ""
 
-    def measuring_runs(self, clip: BenchClip, *, is_first: bool) -> int:
-        """Return how many more clips of this size it will process to be measured. `is_first` is for its first size."""
-        return int(self.needs_counting_run(clip))
+    @property
+    def cost_options(self) -> object:
+        """What its costs depend on, though its outputs do not."""
+        return None
 
-    def has_outdated_count(self, output: MethodOutput) -> bool:
-        """Return whether the record of an output has FLOPs from another version of the counter."""
-        return False
+    def measure_costs(self, clip: CostClip, *, is_timed: bool) -> CostRecord:
+        """Count it on a clip exactly as `write_output` runs it, and time it. Raises UserError if it fails."""
+        return CostRecord()
 
-    def with_current_count(self, clip: BenchClip, output: MethodOutput) -> MethodOutput:
-        """Return such an output with a new count."""
-        return output
+    def cost_seconds(self, clip: CostClip, seconds_per_frame: float, *, is_timed: bool) -> float:
+        """Estimate how long `measure_costs` takes, from the time for a frame of 1280x720."""
+        return 0.0
 
     def expect(self, clips: Sequence[BenchClip]) -> None:  # noqa: B027
         """Learn which clips the next jobs will ask for. This is called in the calling process."""

@@ -5,6 +5,8 @@ import itertools
 import math
 import os
 import shutil
+import tempfile
+import time
 import warnings
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -18,15 +20,14 @@ from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import routing_notes
 from oasis.benchmark.methods.base import Method, MethodOutput
+from oasis.benchmark.methods.cost_clip import CostClip
 from oasis.benchmark.methods.inference import Written
 from oasis.benchmark.methods.network import release_models
-from oasis.benchmark.methods.script_costs import SizeCount, with_count
 from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_inputs import write_input
-from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
-from oasis.benchmark.methods.script_profiler import ScriptFailed, ScriptProfiler
+from oasis.benchmark.methods.script_process import INPUTS, Script
+from oasis.benchmark.methods.script_program import ObservedScript
 from oasis.benchmark.methods.script_spec import ScriptSpec
-from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import files, runs
@@ -34,16 +35,18 @@ from oasis.core.pages.html import file_name
 from oasis.core.progress import logger
 from oasis.core.provenance import code_version
 from oasis.core.provenance.identity import Identity
-from oasis.core.runs.timing.machine import processor_name
 from oasis.data.video.lossless import copy_without_conversion
 from oasis.data.video.source import clip_info, frame_arrays
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.model.loading import select_routing
 from oasis.networks.loader import Routing
+from oasis.profiling.record import CostRecord, rounds_within
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.logs import describe_log, lines_in_log
+from oasis.profiling.scripts.script_record import profile_script
 from oasis.routing import RoutingTable
 from oasis.score import workload
 from oasis.score.align.matrix import is_untagged_video
@@ -51,7 +54,9 @@ from oasis.score.align.policy import MATRICES
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 
 INPUT, OUTPUT = "{input}", "{output}"
-WARM_UP_FRAMES = 2
+TRIAL_FRAMES = 2
+STARTING_SECONDS = 5.0
+"""What a script typically takes besides its model."""
 TF32_OVERRIDE = "NVIDIA_TF32_OVERRIDE"
 """At 0, this variable turns TF32 off in cuDNN and cuBLAS, whatever a program asks of them."""
 
@@ -60,7 +65,6 @@ class CommandMethod(Method):
     """A command that gets copies of the clips under neutral names, because it might give a name to a shell.
 
     One process runs at a time and sees all GPUs, because scripts choose devices and temporary files themselves.
-    `ScriptProfiler` measures the model of a script that has torch modules.
     """
 
     runs_in_caller = True
@@ -76,11 +80,6 @@ class CommandMethod(Method):
         spec = ScriptSpec(command) if isinstance(command, str) else command
         self.script = Script(spec)
         super().__init__(name or file_name(title or self.script.title), title or self.script.title)
-        if self.script.variables.get(TF32_OVERRIDE, "0") != "0":
-            raise UserError(
-                f"{self.title} sets {TF32_OVERRIDE}, but all methods of a benchmark are timed with TF32 off; leave it "
-                "out, or time the script alone with `oasis flops --time`"
-            )
         if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
             raise UserError(f"SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2")
         self.padding = self.script.padding
@@ -89,7 +88,7 @@ class CommandMethod(Method):
         self._results = results or ResultStore(Path())
         self._files = ScriptFiles(self.script, self._results, self.command_key())
         self._has_matched = False
-        self._is_warm = not self.script.recipe.downloads
+        self._is_tried = False
 
     def command_key(self) -> str:
         """Return a hash of the command line and its options."""
@@ -135,15 +134,6 @@ class CommandMethod(Method):
         """Return the files that something else has changed since the start of the run."""
         return self._files.edited
 
-    @property
-    def hardware(self) -> str:
-        """The fastest device that this process sees. A script with torch modules reports the one that it used."""
-        return processor_name("cuda" if not self.on_cpu and torch.cuda.is_available() else "cpu")
-
-    def may_have_used_tf32(self, record: OutputRecord) -> bool:
-        """Return whether an output is from a GPU, and from a version of OASIS that left TF32 to the command."""
-        return not record.is_tf32_off and (record.hardware or self.hardware) != processor_name("cpu")
-
     def _settings_for(self, clip: BenchClip) -> object:
         padded = self._padded(clip.size)
         matrix = clip.matrix if padded != clip.size else None  # a padded output is decoded
@@ -188,10 +178,9 @@ class CommandMethod(Method):
             kind = (clip.dataset, self._values(clip))
             batch = [other for other in self._expected if (other.dataset, self._values(other)) == kind]
             self._expected = [other for other in self._expected if other not in batch]
-            for other, written in self._run(batch, warm_up=not self._has_no_modules):
+            for other, written in self._run(batch):
                 self.store_output(other, written)
-        output = super().output(clip)  # another row may have made it, with another choice of parts
-        return self.with_current_count(clip, output) if self.has_outdated_count(output) else output
+        return super().output(clip)
 
     def write_output(self, clip: BenchClip) -> Written:
         """Run the command on one clip."""
@@ -204,12 +193,16 @@ class CommandMethod(Method):
     def _values(self, clip: BenchClip) -> dict[str, object]:
         return self.script.values(self._padded(clip.size))
 
-    def _call(self, named: dict[str, BenchClip], scratch: Path, log: Path, job: Job) -> tuple[int, Elapsed]:
-        """Run the command on clips that have the same `_values`, and return its exit status and time."""
+    @property
+    def _job(self) -> Job:
+        """The script as it is scored, and as its costs are measured."""
+        return Job(on_cpu=self.on_cpu, routing=self.routing, parts=self.script.parts, formulas=self.script.formulas)
+
+    def _call(self, named: dict[str, BenchClip], scratch: Path, log: Path) -> tuple[int, float]:
+        """Run the command on clips that have the same `_values`, and return its exit status and its seconds."""
         shutil.rmtree(scratch, ignore_errors=True)
         (scratch / "output").mkdir(parents=True)
-        copy = {WARM_UP_CLIP: next(iter(named.values()))} if job.warm_up else {}
-        for name, clip in (named | copy).items():
+        for name, clip in named.items():
             path = scratch / INPUTS[self.script.input].format(name)
             write_input(clip.lq, clip.size, self._padded(clip.size), path)
             clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
@@ -218,48 +211,40 @@ class CommandMethod(Method):
             release_models()
         try:
             with self._files.observing(scratch):
-                stopwatch = Stopwatch()
-                status = self.script.run(scratch, self._values(clip), log, job, variables={TF32_OVERRIDE: "0"})
-                elapsed = stopwatch.elapsed()
+                started = time.perf_counter()
+                status = self.script.run(scratch, self._values(clip), log, self._job, variables={TF32_OVERRIDE: "0"})
+                seconds = time.perf_counter() - started
         finally:
             vars(self).pop("version", None)
         if status and self.script.kernels.add_after_failure(self.script.reports(scratch), log):
-            return self._call(named, scratch, log, job)
-        return status, elapsed
+            return self._call(named, scratch, log)
+        return status, seconds
 
-    def _run(self, batch: Sequence[BenchClip], *, warm_up: bool = False) -> Iterator[tuple[BenchClip, Written]]:
+    def _run(self, batch: Sequence[BenchClip]) -> Iterator[tuple[BenchClip, Written]]:
         """Call the command once, and yield its outputs. The clips share its time in proportion to their pixels."""
         scratch = (batch[0].work / f".oasis-script-{files.node_name()}").absolute()
         named = {f"clip{number:04d}" if self.takes_many_clips else "input": clip for number, clip in enumerate(batch)}
         log = batch[0].output_path(self.name, ".log" if len(batch) == 1 else ".batch.log")
-        if not self._is_warm:  # so that its downloads are not timed; the next call reports any failure
-            self._is_warm = True
-            size = batch[0].size._replace(frames=min(WARM_UP_FRAMES, batch[0].size.frames))
-            self._call({"input": replace(batch[0], size=size)}, scratch, log, Job(on_cpu=self.on_cpu))
-        job = replace(self._profiler.job, warm_up=warm_up)
-        if job.routing or any(job.parts):  # one that does not fit the script fails before the long run
-            self._profiler.count(batch[0])
-        status, elapsed = self._call(named, scratch, log, job)
-        reports = self._checked_reports(scratch, status, job)
-        outputs = self._outputs(scratch / "output", named, status, log, warm_up)
-        used = OutputRecord(
-            files=self._files.of_last_call, is_observed=self._files.is_observed, hardware=reports.gpus, is_tf32_off=True
-        )
-        self._results.note(["has no modules", self.definition], bool(reports.obstacle))
-        is_measured = not reports.obstacle and not self._files.edited
-        is_complete = len(outputs) == len(batch) and not (status and warm_up)
-        times = self._profiler.times_in(reports, batch, warmed_up=warm_up) if is_measured and is_complete else {}
-        pixels = _pixels_of_call([named[name] for name in outputs], batch[0], warm_up=warm_up)
+        if not self._is_tried and (self.script.recipe.downloads or (self.routing and len(batch) > 1)):
+            self._is_tried = True  # downloads are not timed, and a routing for other weights fails before a long run
+            size = batch[0].size._replace(frames=min(TRIAL_FRAMES, batch[0].size.frames))
+            self._checked_reports(scratch, self._call({"input": replace(batch[0], size=size)}, scratch, log)[0])
+        status, seconds = self._call(named, scratch, log)
+        reports = self._checked_reports(scratch, status)
+        outputs = self._outputs(scratch / "output", named, status, log)
+        pixels = sum(math.prod(named[name].size) for name in outputs)
+        if outputs:
+            in_torch = float((reports.calls["end"] - reports.calls["start"]).sum())
+            starting = max(seconds - in_torch, 0.0)
+            self._results.note(self._topic, {"start": starting, "pixel": in_torch / pixels})
+            self._results.note(["why it shows no modules", self.identity], reports.obstacle)
+        used = OutputRecord(files=self._files.of_last_call, is_observed=self._files.is_observed)
         for name, path in outputs.items():
             clip = named[name]
             self._tell_match(clip, path.relative_to(scratch))
-            record = replace(used, is_short=self.may_lack_frames and _readable_frames(path) < clip.size.frames)
-            if is_measured:
-                record = self._profiler.with_costs(record, clip, times.get(clip.name))
-            else:
-                record = with_count(record, SizeCount.failed(reports.obstacle))
-            time = elapsed.scaled(math.prod(clip.size) / pixels)
-            yield clip, Written(self._keep(clip, path), time, record)
+            is_short = self.may_lack_frames and _readable_frames(path) < clip.size.frames
+            record = replace(used, is_short=is_short, seconds=seconds * math.prod(clip.size) / pixels)
+            yield clip, Written(self._keep(clip, path), record)
         shutil.rmtree(scratch)
 
     def _tell_match(self, clip: BenchClip, path: Path) -> None:
@@ -269,77 +254,54 @@ class CommandMethod(Method):
 
     def _code_of(self, written: Written) -> str:
         """Return the version of all code if the probe does more than observe the script."""
-        intervenes = (self.routing or self.on_cpu) and written.record.counter
+        intervenes = (self.routing or self.on_cpu) and not self.why_no_costs
         return super()._code_of(written) if intervenes else code_version.hash_around_commands()
 
-    def _checked_reports(self, scratch: Path, status: int, job: Job) -> Reports:
+    def _checked_reports(self, scratch: Path, status: int) -> Reports:
         """Return the reports of a call. Raises UserError if its routing was not applied."""
         reports = self.script.reports(scratch)
         reports.raise_errors(self.title)
-        if job.routing and (not status or reports.is_unsupported):
-            reports.check_routed(self.title, job.routing)
+        if self.routing and (not status or reports.is_unsupported):
+            reports.check_routed(self.title, self.routing)
         return reports
-
-    @cached_property
-    def _profiler(self) -> ScriptProfiler:
-        return ScriptProfiler(
-            title=self.title,
-            script=self.script,
-            job=Job(on_cpu=self.on_cpu, routing=self.routing, parts=self.script.parts, formulas=self.script.formulas),
-            definition=self.definition,
-            results=self._results,
-            used_files=self._files,
-            uses_cache=self.uses_cache,
-            run=self._measure,
-        )
 
     @property
-    def _has_no_modules(self) -> bool:
-        """Until it has run, a command is assumed to have torch modules."""
-        return bool(self._results.recall(["has no modules", self.definition]))
+    def _topic(self) -> list[str]:
+        """Names the note on its seconds outside torch, and on those in torch for each input pixel."""
+        return ["the speed of a command", self.definition]
 
-    def needs_counting_run(self, clip: BenchClip) -> bool:
-        """Return whether a size has no count yet."""
-        return not self._has_no_modules and not (self._files.has_run and self._profiler.stored_count(clip))
+    @property
+    def why_no_costs(self) -> str:
+        """Why it showed no torch module when it made its outputs."""
+        return self._results.recall(["why it shows no modules", self.identity]) or ""
 
-    def measuring_runs(self, clip: BenchClip, *, is_first: bool) -> int:
-        """Return the runs that count a size, warm the script up, and time a routing beside its two baselines."""
-        has_warm_up = self.takes_many_clips and not self._has_no_modules
-        count = sum((self.needs_counting_run(clip), has_warm_up and is_first))
-        if self.routing:
-            count += (3 if is_first else 1) * (2 if has_warm_up else 1)
-        return count
+    @property
+    def cost_options(self) -> object:
+        """The parts that count, and the formulas."""
+        return [self.script.parts, self.script.formulas and files.sha256(self.script.formulas)]
 
-    def has_outdated_count(self, output: MethodOutput) -> bool:
-        """Return whether the counter, the formulas or the choice of parts have changed since an output was measured."""
-        return bool(output.record.counter) and output.record.counter != self._profiler.counter
+    def measure_costs(self, clip: CostClip, *, is_timed: bool) -> CostRecord:
+        """Run it under the profiler of `oasis flops`, with its own setting of TF32."""
+        with tempfile.TemporaryDirectory(prefix="oasis-clips-") as folder:
+            write_clip(path := Path(folder, "frames"), clip.frames(), FPS)
+            program = ObservedScript(self.script, "", path, clip.source.size.scale)
+            program.title, program.files = self.title, self._files
+            try:
+                return profile_script(program, self._job, clip.size, is_timed=is_timed, advice=clip.advice)
+            finally:
+                vars(self).pop("version", None)
 
-    def with_current_count(self, clip: BenchClip, output: MethodOutput) -> MethodOutput:
-        """Measure a stored output again. That takes a few runs for all clips of its size."""
-        record = self._profiler.with_costs(output.record, clip)
-        if refusal := self._refusal():
-            return refusal
-        clip.store.add(self.output_key(clip), record)
-        return output._replace(record=record)
+    def cost_seconds(self, clip: CostClip, seconds_per_frame: float, *, is_timed: bool) -> float:
+        """Estimate the runs that count it, check its repeats and time it."""
+        last = self._results.recall(self._topic) or {"start": STARTING_SECONDS, "pixel": None}
+        one_pass = last["pixel"] * math.prod(clip.shape) if last["pixel"] else seconds_per_frame * clip.area
+        counting = last["start"] + one_pass
+        check = 0 if self.takes_many_clips else counting + one_pass
+        return counting + is_timed * (check + counting + one_pass * rounds_within(counting))
 
-    def _measure(self, clip: BenchClip, job: Job) -> Reports:
-        """Run a job on a clip, and discard the output. The log remains only if the script fails."""
-        scratch = (clip.work / f".oasis-script-count-{files.node_name()}").absolute()
-        log = clip.output_path(self.name, f".{job.name}.log")
-        status, _ = self._call({"clip0000" if self.takes_many_clips else "input": clip}, scratch, log, job)
-        status = 0 if self.script.is_harmless(log) else status
-        reports = self._checked_reports(scratch, status, job)
-        shutil.rmtree(scratch)
-        if (status and not reports.is_unsupported) or any(lines_in_log(log, self.script.recipe.swallowed_error)):
-            raise ScriptFailed(describe_log(log))
-        log.unlink()
-        return reports
-
-    def _outputs(
-        self, folder: Path, named: dict[str, BenchClip], status: int, log: Path, warm_up: bool
-    ) -> dict[str, Path]:
+    def _outputs(self, folder: Path, named: dict[str, BenchClip], status: int, log: Path) -> dict[str, Path]:
         """Return the complete outputs of a call, whatever its exit status. A call on one clip must have one."""
-        is_alone = len(named) == 1 and not warm_up
+        is_alone = len(named) == 1
         if error := next(lines_in_log(log, self.script.recipe.swallowed_error), None):
             problem = "went on after an error, so its output is wrong"
             raise UserError(f"{self.title} {problem}. It printed: {error} (full log: {log})")
@@ -363,7 +325,7 @@ class CommandMethod(Method):
 
     def _match(self, folder: Path, named: dict[str, BenchClip], is_alone: bool) -> dict[str, Path]:
         paths = list(find_outputs(folder))
-        matched = match_outputs(folder, paths, named, self.rules, [WARM_UP_CLIP]) if self.takes_many_clips else {}
+        matched = match_outputs(folder, paths, named, self.rules) if self.takes_many_clips else {}
         if not matched and is_alone:
             return match_only_output(folder, paths, next(iter(named)), self.rules)
         return matched
@@ -393,12 +355,6 @@ class CommandMethod(Method):
         cropped = (frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
         write_clip(target, cropped, fps)
         return target
-
-
-def _pixels_of_call(finished: Sequence[BenchClip], first: BenchClip, *, warm_up: bool) -> int:
-    """Return the pixels that a call has processed. A warm-up processes the first clip once more."""
-    processed = [first, *finished] if warm_up else finished
-    return sum(math.prod(clip.size) for clip in processed)
 
 
 def _readable_frames(path: Path) -> int:

@@ -1,11 +1,10 @@
-"""Run a model by its protocol. This is the benchmark's only route for networks, both for scoring and for timing."""
+"""Run a model by its protocol. This is the benchmark's only route for networks."""
 
 import contextlib
 import heapq
 import itertools
 import tempfile
 import time
-import weakref
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
@@ -22,7 +21,6 @@ from tqdm import tqdm
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.drift_check import record_drift
 from oasis.benchmark.methods.protocol import InferenceProtocol
-from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.upscale.worker import downscale
 from oasis.core.runs import user_code
@@ -43,8 +41,6 @@ BUFFERED_FRAMES = 4
 """So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
-_has_run = weakref.WeakSet[object]()
-"""The models that have upscaled a clip in this process, and so are warm."""
 
 
 class StoredFrames(NamedTuple):
@@ -61,10 +57,9 @@ class StoredFrames(NamedTuple):
 
 
 class Written(NamedTuple):
-    """A new output, its run time, and what else its writer knows of its record."""
+    """A new output, and what its writer knows of its record."""
 
     path: Path
-    elapsed: Elapsed | None = None
     record: OutputRecord = OutputRecord()
 
 
@@ -92,6 +87,23 @@ def upscale(
         yield from ((output.pixels, output.computed) for output in outputs)
 
 
+def for_scale(loaded: LoadedModel, scale: int) -> LoadedModel:
+    """Return the model for a dataset. Only bicubic interpolation takes on its scale; at x1, it is the input itself."""
+    if not isinstance(getattr(loaded.model, "network", None), Bicubic):
+        return loaded
+    model = SingleImage(loaded.model.name, scale, Bicubic(scale))
+    return replace(loaded, model=model.to(loaded.model.device, loaded.model.dtype))
+
+
+@contextlib.contextmanager
+def running(loaded: LoadedModel, protocol: InferenceProtocol) -> Iterator[None]:
+    """Return the block in which a model upscales one clip, both for its scores and for its costs."""
+    with seeded(protocol.seed), contextlib.ExitStack() as cleanup:
+        if loaded.capabilities.is_user_code and not loaded.capabilities.key_frames:
+            cleanup.enter_context(preserved_state(loaded.model.network))  # also state that the trial did not reveal
+        yield
+
+
 @torch.no_grad()
 def _upscale(
     loaded: LoadedModel,
@@ -108,9 +120,8 @@ def _upscale(
     stack = build_stack(
         loaded.model, protocol.tiling, find_cuts=protocol.cuts, restarts=False, check=False, wanted=wanted
     )
-    with seeded(protocol.seed), contextlib.ExitStack() as cleanup:
+    with running(loaded, protocol):
         if capabilities.is_user_code and not capabilities.key_frames:
-            cleanup.enter_context(preserved_state(loaded.model.network))  # also state that the trial did not reveal
             # In float64, the way to [-1, 1] and back changes no bit of what the model gets and gives.
             frames = (frame.double() / (white / 2) - 1 for frame in frames)
         for output in stack(numbered(frames)):
@@ -178,30 +189,28 @@ def write_output(
             yield from _with_progress(clock.timing(outputs), total, f"{title}, {clip.name}")
 
     fps = FPS if clip.recipe else clip_info(clip.lq, frames=2 if frames else None).fps
-    stopwatch = Stopwatch()
+    started = time.perf_counter()
     # Features are spilled to the work folder, because /tmp is often small, or in RAM.
     with mock.patch.object(tempfile, "tempdir", str(out.parent.absolute())), contextlib.closing(computed()) as outputs:
         rest = _merged(outputs, earlier, shares)
         first = list(itertools.islice(rest, BUFFERED_FRAMES if frames else 0))
         write_clip(out, itertools.chain(first, rest), fps, fast=frames is not None)
-    elapsed = stopwatch.elapsed()
+    copied_seconds = sum(clock.earlier[: max(0, len(shares) - len(clock.seconds))])
     is_whole = len(shares) == clip.size.frames or frames is None
     record = OutputRecord(
         frames=None if is_whole else list(shares),
         shares=list(shares.values()),
+        seconds=time.perf_counter() - started + copied_seconds,
         frame_seconds=clock.frame_seconds(),
-        is_warm=clock.is_warm(loaded.model),
         computed=fmean(shares.values()) if loaded.capabilities.key_frames else None,
         drift=record_drift(loaded.model, clip, out) if frames is None else None,
     )
-    _has_run.add(loaded.model)
-    copied_seconds = sum(clock.earlier[: max(0, len(shares) - len(clock.seconds))])
-    return Written(out, elapsed._replace(seconds=elapsed.seconds + copied_seconds), record)
+    return Written(out, record)
 
 
 @dataclass
 class _ModelClock:
-    """Takes the time of each output frame, without that of reading and writing files."""
+    """Takes the time of each output frame without that of the files, from which the planner forecasts later jobs."""
 
     is_frame_wise: bool
     earlier: list[float]
@@ -222,10 +231,6 @@ class _ModelClock:
             yield frame
             start = time.perf_counter()
 
-    def is_warm(self, model: object) -> bool:
-        """Return whether `frame_seconds` is without the model's first call."""
-        return model in _has_run or (self.is_frame_wise and len(self.earlier + self.seconds) > 1)
-
     def frame_seconds(self) -> float:
         """Return the mean time. A frame-wise model starts up during its first frame, which therefore does not count."""
         warm = self.seconds[1:] if self.is_frame_wise else self.seconds
@@ -244,9 +249,7 @@ def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[in
 def _upscale_clip(
     loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip, wanted: set[int] | None, clock: _ModelClock
 ) -> Generator[_Upscaled, None, None]:
-    if isinstance(getattr(loaded.model, "network", None), Bicubic):  # at x1, this baseline is the input itself
-        model = SingleImage(loaded.model.name, clip.size.scale, Bicubic(clip.size.scale))
-        loaded = replace(loaded, model=model.to(loaded.model.device, loaded.model.dtype))
+    loaded = for_scale(loaded, clip.size.scale)
     shrink = max(1, loaded.model.scale // clip.size.scale)
     if wanted is None or loaded.capabilities.key_frames or not loaded.capabilities.is_frame_wise:
         yield from _upscale(loaded, protocol, clock.reading(_read(clip.lq)), shrink, wanted)

@@ -9,10 +9,13 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from torch import Tensor
+
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import inference, isolation, routing_notes
 from oasis.benchmark.methods.base import Method, MethodOutput
+from oasis.benchmark.methods.cost_clip import CostClip
 from oasis.benchmark.methods.inference import StoredFrames, Written
 from oasis.benchmark.methods.model_summary import ModelSummary, cached_summary
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
@@ -22,16 +25,20 @@ from oasis.benchmark.store.store import ResultStore
 from oasis.benchmark.upscale.memory import requirements
 from oasis.core.provenance import code_version, dependencies
 from oasis.core.provenance.identity import Identity
-from oasis.core.runs.timing.machine import processor_name
+from oasis.errors import one_line
 from oasis.model.loading import select_routing
 from oasis.networks import BICUBIC
 from oasis.networks.loader import LoadedModel
 from oasis.networks.reduced.recipe import RECIPE, original_weights
 from oasis.networks.stack.chunking import chunks
 from oasis.networks.stack.selection import frames_up_to_last_group
+from oasis.profiling.module_record import count_module, time_module
+from oasis.profiling.record import CostRecord, rounds_within
 from oasis.routing import RoutingTable
 
 T = TypeVar("T")
+COUNTING_SECONDS = 2.0
+"""What it typically takes to count a model on shapes."""
 
 
 class ModelMethod(Method):
@@ -205,10 +212,36 @@ class ModelMethod(Method):
             notes.append(f"{self.title} runs in OpenVINO{precision}")
         return notes
 
-    @property
-    def hardware(self) -> str:
-        """The CPU or GPU behind its device."""
-        return processor_name(self.device)
+    def measure_costs(self, clip: CostClip, *, is_timed: bool) -> CostRecord:
+        """Count and time it in two calls, because a count on shapes may leave meta tensors in global caches."""
+        arguments = self.protocol, clip.source.size.scale, clip.frames()
+        count = self.call("it cannot be counted", _as_scored, count_module, *arguments)
+        record = count.record
+        if is_timed:
+            isolation.release()
+            try:
+                record = self.call("it cannot be timed", _as_scored, partial(time_module, count=count), *arguments)
+            except ValueError as error:
+                record = record.without_time(f"{one_line(error, 300)}; {clip.advice}")
+        return replace(record, precision=f"int8 and {record.precision}") if self.summary.has_int8_layers else record
+
+    def cost_seconds(self, clip: CostClip, seconds_per_frame: float, *, is_timed: bool) -> float:
+        """Estimate how long `measure_costs` takes. A CPU times each distinct call once."""
+        one_round = seconds_per_frame * clip.area
+        counting = COUNTING_SECONDS + one_round * self.summary.has_key_frames
+        if self.device == "cpu" and not self.summary.has_key_frames:
+            calls = self.protocol.calls(clip.shape)
+            one_round *= sum(map(math.prod, calls)) / sum(count * math.prod(size) for size, count in calls.items())
+            one_round /= max(calls)[0] if self.summary.gives_single_frames else 1
+        return counting + is_timed * one_round * (1 + rounds_within(one_round))
+
+
+def _as_scored(
+    loaded: LoadedModel, measure: Callable[..., T], protocol: InferenceProtocol, scale: int, frames: Tensor
+) -> T:
+    loaded = inference.for_scale(loaded, scale)
+    with inference.running(loaded, protocol):
+        return measure(loaded, frames, protocol.tiling)
 
 
 def _requirements(

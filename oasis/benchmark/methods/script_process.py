@@ -37,7 +37,7 @@ INPUTS = {
 }
 """The placeholders for the input, and where each puts a clip."""
 WARM_UP_CLIP = "warmup"
-"""The name of the copy of the first clip. It is sorted last, so that the others keep their random numbers."""
+"""The name of the copy of a clip in a timed run. It is sorted last, so that the clip keeps its random numbers."""
 SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
 _PLACEHOLDER = re.compile(r"(?<!\$)\{\w+\}")
 _ADDED = "added arguments"

@@ -1,15 +1,17 @@
-"""Run a recipe, or a command with placeholders, on one clip outside a benchmark: for `oasis flops` and `profile`."""
+"""Run a recipe, or a command with placeholders, on one clip whose output is not scored: to measure or profile it."""
 
 import itertools
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import numpy as np
 
 from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_inputs import ReadWatch, write_input
 from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
+from oasis.core.runs import allocator
 from oasis.data.clips import SCALE
 from oasis.data.video.source import clip_info, frame_arrays
 from oasis.errors import UserError
@@ -24,8 +26,9 @@ CLIP = "clip0000"
 class ScriptOnClip(Program):
     """A script that gets a clip as in `oasis bench`, padding included. Its output is discarded."""
 
-    def __init__(self, script: Script, clip: str, frames: Path, scale: int = SCALE, length: int = 0) -> None:
-        """With a `length`, the script gets only that many of the frames."""
+    variables: Mapping[str, str] = UNCHANGED_CLONE
+
+    def __init__(self, script: Script, clip: str, frames: Path, scale: int = SCALE) -> None:
         self.script = script
         self.title = script.title if script.has_recipe else title_of(script.arguments)
         self.kernels = script.kernels
@@ -34,7 +37,8 @@ class ScriptOnClip(Program):
         self._source = frames
         info = clip_info(frames)
         self.takes_many_clips = script.takes_many_clips
-        length = length or sum(1 for _ in frame_arrays(frames))
+        self.discards_output = self.takes_many_clips or "{output}" in script.placeholders
+        length = sum(1 for _ in frame_arrays(frames))
         self.length = length if self.has_input else None
         self.size = InputSize(length, info.height, info.width, script.recipe.scale or scale)
         self.padded = script.padded(self.size, script.padding)
@@ -43,12 +47,12 @@ class ScriptOnClip(Program):
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the script. Raises UserError if it went on after an error that its recipe knows."""
         (scratch / "output").mkdir()
-        names = [CLIP, WARM_UP_CLIP] if job.warm_up else [CLIP]
+        names = [CLIP, WARM_UP_CLIP, *(f"{WARM_UP_CLIP}{n}" for n in range(1, job.rounds))] if job.warm_up else [CLIP]
         for name in names:
             write_input(self._source, self.size, self.padded, scratch / INPUTS[self.script.input].format(name))
         values = self.script.values(self.padded)
         watch = ReadWatch(scratch / INPUTS[self.script.input].format(CLIP), scratch / "control")
-        status = self.script.run(scratch, values, log, job, echo=sys.stderr.isatty(), variables=UNCHANGED_CLONE)
+        status = self.script.run(scratch, values, log, job, echo=sys.stderr.isatty(), variables=self.variables)
         if self.has_input and not status and watch.is_unread():
             self.is_input_unread, self.length, self.clip = True, None, ""
         if error := next(lines_in_log(log, self.script.recipe.swallowed_error), None):
@@ -73,3 +77,15 @@ class ScriptOnClip(Program):
         if self.frames is None:
             write_input(self._source, self.size, self.padded, folder)
             self.frames = folder
+
+
+class ObservedScript(ScriptOnClip):
+    """A method of the benchmark on the cost clip. Its `files` learn what each run reads and writes."""
+
+    files: ScriptFiles
+
+    def start(self, job: Job, scratch: Path, log: Path) -> int:
+        """Run the script with the allocator that the benchmark's own models have."""
+        self.variables = allocator.variables_for_programs()
+        with self.files.observing(scratch):
+            return super().start(job, scratch, log)

@@ -152,7 +152,8 @@ class Paper:
     def rows(self) -> Rows:
         """The results of the run."""
         record = self.selection.record
-        return _of_methods(self.stored.of_run(record.metrics, record.timed), {row.name for row in self.selection.rows})
+        of_run = self.stored.of_run(record.metrics, is_timed=record.is_timed)
+        return _of_methods(of_run, {row.name for row in self.selection.rows})
 
     @cached_property
     def titles(self) -> dict[str, str]:

@@ -13,6 +13,7 @@ from matplotlib.figure import Figure
 from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.leaderboard import datasets
 from oasis.benchmark.leaderboard.cells import BoardTable
+from oasis.benchmark.leaderboard.reported_rows import ReportedRow
 from oasis.benchmark.paper import plots, qualitative
 from oasis.benchmark.paper.ablation import Ablation
 from oasis.benchmark.paper.contents import Paper
@@ -70,24 +71,36 @@ def _save(draw: Callable[[], Figure], path: Path, twin: Path | None) -> list[Pat
 def _plots(paper: Paper, ablations: Sequence[Ablation]) -> Iterator[_Drawing]:
     rows, reported = paper.chosen(paper.request.figures.methods, "figures")
     boards, teaser = paper.boards(rows, reported), paper.request.figures.teaser
-    wanted = [(f"quality-time-{_stem(board)}", board, "", "time") for board in boards]
-    cost = "time" if teaser.cost == "runtime" else teaser.cost
-    wanted += [("teaser", board, teaser.metric, cost) for board in _teaser_board(boards, teaser.dataset)]
+    timed = [board for board in boards if any(column.key == "time" for column in board.columns)]
+    wanted = [(f"quality-time-{_stem(board)}", board, "", "time") for board in timed]
+    for board in _teaser_board(boards, teaser.dataset):
+        wanted.append(("teaser", board, teaser.metric, "time" if teaser.cost == "runtime" and timed else "flops"))
     for name, board, metric, cost in wanted:
-        try:
-            column = plots.metric_column(board, metric)
-        except UserError as error:  # its weights may be missing
-            warnings.warn(f"{name}.pdf is not drawn: {error}", stacklevel=2)
-            continue
-        points = plots.bubbles(board, column, cost, reported) if column else None
-        if points is not None and len(points) > 1:
-            yield _Drawing(name, files.sha256_of_text(points.to_csv()), partial(plots.draw_bubbles, points))
-        elif name == "teaser" and teaser != type(teaser)():
-            warnings.warn(
-                f"teaser.pdf is not drawn: it needs two methods with a score and a {teaser.cost}", stacklevel=2
-            )
+        yield from _plot_of_costs(name, board, metric, cost, reported, is_asked=teaser != type(teaser)())
     if len(points := plots.fidelities(ablations)):
         yield _Drawing("ablation", files.sha256_of_text(points.to_csv()), partial(plots.draw_fidelities, points))
+
+
+def _plot_of_costs(
+    name: str, board: BoardTable, metric: str, cost: str, reported: Sequence[ReportedRow], *, is_asked: bool
+) -> Iterator[_Drawing]:
+    """Yield a plot of quality against a cost, and name the methods that it lacks."""
+    try:
+        column = plots.metric_column(board, metric)
+    except UserError as error:  # its weights may be missing
+        warnings.warn(f"{name}.pdf is not drawn: {error}", stacklevel=2)
+        return
+    if column is None:
+        return
+    points, absent = plots.bubbles(board, column, cost, reported), plots.absent_methods(board, column, cost, reported)
+    if len(points) > 1:
+        yield _Drawing(name, files.sha256_of_text(points.to_csv()), partial(plots.draw_bubbles, points))
+        if absent:
+            logger.info(f"{name}.pdf lacks {absent}")
+    elif name == "teaser" and (is_asked or (len(points) and absent)):
+        lacking = f", and would lack {absent}" if absent else ""
+        say = warnings.warn if is_asked else logger.info
+        say(f"teaser.pdf is not drawn: it needs two methods with a score and a cost{lacking}")
 
 
 def _stem(board: BoardTable) -> str:

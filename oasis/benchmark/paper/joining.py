@@ -26,6 +26,7 @@ from oasis.core.pages.escaping import escape_markdown
 from oasis.core.pages.html import file_name
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
+from oasis.profiling.record import CostRecord
 
 VERDICTS = "reproduced.md"
 
@@ -40,6 +41,7 @@ class _Source:
     cards: Mapping[str, MethodCard]
     files: Mapping[str, list[tuple[str, ScoreFile]]]
     """Each method's files, with their folders in results/."""
+    costs: Mapping[str, CostRecord]
 
     @classmethod
     def read(cls, folder: Path, label: str) -> "_Source":
@@ -47,7 +49,7 @@ class _Source:
         if (selection := stored_selection(folder)) is None:
             metrics = stored.scores.groupby("file", observed=True)["measure"].unique().map(list).to_dict()
             every = [RecordedRow(name=name, title=card.title) for name, card in stored.cards.items()]
-            record = RunRecord(rows=every, metrics=metrics, timed=list(stored.timings["subject"]))
+            record = RunRecord(rows=every, metrics=metrics)
             selection = Selection(BenchRequest(), record)
         by_method = defaultdict[str, list[tuple[str, ScoreFile]]](list)
         for name, metrics in selection.record.metrics.items():
@@ -55,7 +57,9 @@ class _Source:
             scores, fingerprint = tables.read_rows(folder / name, kind)
             shown = [score for score in scores if score.measure in metrics]
             by_method[fingerprint["method"]].append((Path(name).parent.name, ScoreFile(kind, shown, fingerprint)))
-        return cls(folder, label, selection, selection.with_titles(stored).cards, by_method)
+        shown_rows = stored.of_run(selection.record.metrics, is_timed=selection.record.is_timed)
+        costs = {name: shown_rows.records[file] for name, file in shown_rows.scores[["method", "file"]].to_numpy()}
+        return cls(folder, label, selection, selection.with_titles(stored).cards, by_method, costs)
 
     def run_of(self, row: RecordedRow) -> MethodRun:
         return MethodRun([file for _, file in self.files[row.name]], row.origins)
@@ -148,24 +152,9 @@ class _Joined:
             storing.write_if_changed(self.staging / path, content)
 
     def add_costs(self, source: _Source, added: Mapping[str, str]) -> None:
-        """Add the FLOPs and the times of the new rows. Times of different files never share a column."""
-        for kind in (tables.Cost, tables.Timing):
-            subjects = (
-                added
-                if kind is tables.Cost
-                else {name: added[name] for name in added if name in source.selection.record.timed}
-            )
-            for path in sorted((source.folder / "results" / kind.KIND).glob("*.csv")):
-                found, fingerprint = tables.read_rows(path, kind)
-                if own := [replace(row, subject=subjects[row.subject]) for row in found if row.subject in subjects]:  # type: ignore[attr-defined,type-var]
-                    busy = (
-                        {"busy": [subjects.get(name, name) for name in fingerprint["busy"]]}
-                        if "busy" in fingerprint
-                        else {}
-                    )
-                    tables.write_rows(
-                        self.staging / self._free_path(kind.KIND, path.stem), kind, own, fingerprint | busy
-                    )
+        """Add the costs of the new rows."""
+        for name in added.keys() & source.costs.keys():
+            rows.write_costs(rows.costs_path(self.staging / "results", added[name]), source.costs[name])
 
     def add_images(self, source: _Source, added: Mapping[str, str]) -> None:
         """Add the example frames of the new rows, and the pixels of the figures."""
@@ -257,7 +246,6 @@ def _record_of(joined: _Joined, sources: Sequence[_Source], added: Sequence[Mapp
         sizes={dataset: sizes for record in records for dataset, sizes in record.sizes.items()},
         is_joined=True,
         metrics=joined.metrics,
-        timed=list(joined.rows),
         errors=dict(errors),
         clips=dict(clips),
     )

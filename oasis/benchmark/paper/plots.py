@@ -12,11 +12,13 @@ from matplotlib.figure import Figure
 
 from oasis.benchmark.leaderboard.cells import COSTS, REPORTED, BoardTable, Column, Line, TableCell, with_unit_prefix
 from oasis.benchmark.leaderboard.columns import family
+from oasis.benchmark.leaderboard.costs import describe_clip, short_hardware
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow
 from oasis.benchmark.paper.ablation import RANDOM, Ablation
 from oasis.core import vary
 from oasis.core.pages import charts, plotting
 from oasis.errors import UserError
+from oasis.profiling.record import QUANTITIES
 from oasis.score import registry
 
 _DIAMETERS = 3.5, 20.0
@@ -42,8 +44,7 @@ def metric_column(board: BoardTable, metric: str) -> Column | None:
 
 def bubbles(board: BoardTable, column: Column, cost: str, reported: Sequence[ReportedRow]) -> pd.DataFrame:
     """Return the methods of a table that have a score and a `cost`, "time" or "flops", for `draw_bubbles`."""
-    runtimes = {row.method + REPORTED: row for row in reported if row.seconds and row.belongs_to(board.name)}
-    points = [_bubble(board, line, column.key, cost, runtimes.get(line.title)) for line in board.lines]
+    points = _points(board, column, cost, reported)
     frame = pd.DataFrame([point for point in points if math.isfinite(point["value"]) and point["x"] > 0])
     if frame.empty:
         return frame
@@ -52,6 +53,22 @@ def bubbles(board: BoardTable, column: Column, cost: str, reported: Sequence[Rep
         ylabel=f"{column.head}\non {_dataset_of(board)}",
         better=column.better,
     )
+
+
+def absent_methods(board: BoardTable, column: Column, cost: str, reported: Sequence[ReportedRow]) -> str:
+    """Return the methods of a table that `bubbles` leaves out, each with the reason; "" if there are none."""
+    reasons = []
+    for line, point in zip(board.lines, _points(board, column, cost, reported), strict=True):
+        if not math.isfinite(point["value"]):
+            reasons.append(f"{line.title} (no {column.name})")
+        elif not point["x"] > 0:
+            reasons.append(f"{line.title} (no {QUANTITIES[cost]})")
+    return ", ".join(reasons)
+
+
+def _points(board: BoardTable, column: Column, cost: str, reported: Sequence[ReportedRow]) -> list[dict[str, Any]]:
+    runtimes = {row.method + REPORTED: row for row in reported if row.seconds and row.belongs_to(board.name)}
+    return [_bubble(board, line, column.key, cost, runtimes.get(line.title)) for line in board.lines]
 
 
 def _dataset_of(board: BoardTable) -> str:
@@ -77,7 +94,8 @@ def _cost_label(board: BoardTable, cost: str, points: pd.DataFrame) -> str:
     column = next((column for column in board.columns if column.key == cost), COSTS[cost][0])
     lines = [column.name]
     if not points["is_reported"].all():
-        lines += re.findall(r", (on .*?)(?:, with|$)", column.note)[:1]
+        size, _, hardware = column.basis
+        lines += filter(None, (size and f"for {describe_clip(size)}", hardware and f"on {short_hardware(hardware)}"))
     if points["is_reported"].any():
         machines = " or ".join(filter(None, points["hardware"].unique()))
         lines.append(f"{REPORTED} Reported{machines and f', on {machines}'}")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from graphlib import TopologicalSorter
 
 from oasis.benchmark.planning.plan import STORED_BYTES, PlannedJob, Settings
-from oasis.core.runs.formatting import counted, format_duration
+from oasis.core.runs.formatting import format_duration
 from oasis.core.runs.placement import WORKER_BYTES, Placement, Resources
 from oasis.score.metrics import costs
 
@@ -138,9 +138,6 @@ class PlanForecast:
         for dataset, count in counts.items():
             cached = f"{count['finish'] - count['upscale']} of {count['finish']} outputs need no inference"
             yield f"plan for {dataset}: {count['upscale']} inference and {count['score']} scoring jobs ({cached})"
-        inferences = (job.item.inference for job in self.jobs if job.kind == "upscale")
-        if counting := sum(inference.runs - 1 for inference in inferences if inference):
-            yield f"the estimate includes {counted(counting, 'more run')}, to measure torch scripts"
         estimate = self.estimate()
         yield (
             f"estimated: about {format_duration(estimate.seconds + extra_seconds)}, "

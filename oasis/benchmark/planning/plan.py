@@ -31,7 +31,6 @@ class Inference:
         seconds: Estimated seconds per `FRAME`.
         frames: How many frames are computed, if not all.
         overhead: Estimated seconds per job, such as for starting a process.
-        runs: How often the frames are computed. A script runs once more for each input size, to be counted.
         memory: Estimated bytes on the device.
         disk: Estimated bytes of temporary files.
         is_copy: The output exists, and only some of its frames are copied.
@@ -41,7 +40,6 @@ class Inference:
     seconds: float
     frames: int | None = None
     overhead: float = JOB_SECONDS
-    runs: int = 1
     memory: int = 0
     disk: int = 0
     is_copy: bool = False
@@ -130,7 +128,6 @@ class Settings:
         device: Where networks run.
         workers: How many jobs can run at a time.
         threads: The threads of a network that has the CPU to itself.
-        timed: The datasets whose table shows the time of inference, which then gets its device to itself.
         common: Whether all methods are scored on their common region.
         deletes_outputs: Whether outputs are deleted after scoring. Inference then stays at most a batch ahead.
         skipped: Metrics without weights, which cost nothing.
@@ -141,7 +138,6 @@ class Settings:
     device: str = "cpu"
     workers: int = 1
     threads: int = 1
-    timed: frozenset[str] = frozenset()
     common: bool = False
     deletes_outputs: bool = False
     skipped: frozenset[str] = frozenset()
@@ -239,17 +235,15 @@ def _upscale_job(item: Item, inference: Inference, after: tuple[PlannedJob, ...]
     if inference.is_copy:
         needs = Needs(memory=WORKER_BYTES)
     elif settings.device == "cpu":
-        is_timed = item.dataset in settings.timed
-        threads = settings.threads if is_timed else min(settings.threads, SHARED_THREADS)
+        threads = min(settings.threads, SHARED_THREADS)
         seconds *= (settings.threads / threads) ** 0.7  # the speed-up is sublinear
         memory = WORKER_BYTES + inference.memory
-        needs = Needs(cpus=threads, memory=memory, alone=is_timed, in_caller=inference.in_caller)
+        needs = Needs(cpus=threads, memory=memory, in_caller=inference.in_caller)
     else:
         memory = GPU_WORKER_BYTES
         needs = Needs(memory=memory, gpu=True, gpu_memory=inference.memory, in_caller=inference.in_caller)
     frames = item.computed_frames * item.frame_area
-    one_run = inference.overhead + frames * (seconds + FILE_SECONDS)
-    return PlannedJob("upscale", item, after, needs, inference.runs * one_run)
+    return PlannedJob("upscale", item, after, needs, inference.overhead + frames * (seconds + FILE_SECONDS))
 
 
 def _score_job(

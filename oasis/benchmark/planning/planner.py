@@ -1,13 +1,12 @@
 """Gather what `plan.make_plan` needs: what is cached, and the speed and memory of each method."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import torch
 
-from oasis.benchmark.costs.method_profiling import MethodCosts
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.base import Method
@@ -28,10 +27,9 @@ FRAMES_FOR_WORKERS = 40
 
 @dataclass
 class Planner:
-    """Plans a request. `costs` is empty until the models have been timed, and then improves the estimates."""
+    """Plans a request. What has run improves the estimates."""
 
     request: BenchRequest
-    costs: Mapping[str, MethodCosts]
     skipped_metrics: Collection[str]
     _requirements: dict[Method, dict[InputSize, tuple[int, int]]] = field(default_factory=dict, init=False)
     _has_workers: bool = field(default=False, init=False)
@@ -50,7 +48,7 @@ class Planner:
         for row in rows:
             self._sizes.setdefault(row.method, set()).update(row.prepared.sizes.values())
         items = [self.item(row, name, dict.fromkeys(job.measures)) for row in rows for name, job in row.jobs.items()]
-        return self.forecast_items(items, rows, resources)
+        return self.forecast_items(items, resources)
 
     def item(self, row: BenchRow, name: str, wanted: Wanted, *, is_sample: bool = False) -> plan.Item:
         """Return the work that gives a clip the wanted scores."""
@@ -79,10 +77,8 @@ class Planner:
             needs_input=needs_input(row, clip, wanted),
         )
 
-    def forecast_items(
-        self, items: Sequence[plan.Item], rows: Sequence[BenchRow], resources: Resources
-    ) -> PlanForecast:
-        """Return the plan for some items of the rows, with its forecast."""
+    def forecast_items(self, items: Sequence[plan.Item], resources: Resources) -> PlanForecast:
+        """Return the plan for some items, with its forecast."""
         request = self.request
         unfinished = (item for item in items if item.inference or item.metrics or item.sample)
         frames = sum(max(len(item.frames), item.computed_frames) * item.frame_area for item in unfinished)
@@ -94,24 +90,12 @@ class Planner:
             device=request.chosen_device,
             workers=round(resources.workers * resources.machines),
             threads=self._threads,
-            timed=frozenset(row.prepared.dataset for row in rows if self._is_timed_on_dataset(row)),
             common=request.allowed.common,
             deletes_outputs=request.delete_outputs,
             is_round=any(item.sample for item in items),
             skipped=frozenset(self.skipped_metrics),
         )
-        return PlanForecast(plan.make_plan(list(_with_counting_runs(items, rows)), settings), settings, resources)
-
-    def _is_timed_on_dataset(self, row: BenchRow) -> bool:
-        """Return whether a row makes its table show the time of inference on the dataset."""
-        method = row.method
-        if not isinstance(method, ModelMethod):
-            return method.gets_input
-        if (costs := self.costs.get(method.identity)) is None:
-            return not self.request.timing or method.summary.has_key_frames
-        return (
-            costs.seconds is None and not costs.awaits_timing
-        ) or row.prepared.original.name in costs.flops_by_dataset
+        return PlanForecast(plan.make_plan(items, settings), settings, resources)
 
     def observe(self, rows: Sequence[BenchRow]) -> None:
         """Learn the speed of the methods from their outputs."""
@@ -119,11 +103,11 @@ class Planner:
         frames = defaultdict[Method, float](float)
         for row in rows:
             for name, output in row.outputs.items():
-                if output.elapsed:
+                if output.record.seconds:
                     size = row.clips[name].size
                     count = len(output.frames or range(size.frames))
                     area = count * plan.frame_area(size)
-                    without_files = max(0.0, output.elapsed.seconds - area * plan.FILE_SECONDS)
+                    without_files = max(0.0, output.record.seconds - area * plan.FILE_SECONDS)
                     seconds[row.method] += count * (output.record.frame_seconds or 0.0) or without_files
                     frames[row.method] += area
         self._observed |= {method: seconds[method] / frames[method] for method in frames}
@@ -132,9 +116,8 @@ class Planner:
         """Learn how much longer a method's jobs take than their frames, as for loading it or checking for drift."""
         items = [job.item for job in executed.finished if job.kind == "upscale" and job.item.method == method.name]
         if items:
-            runs = [item for item in items if item.inference for _ in range(item.inference.runs)]
-            for_frames = sum(self.frame_seconds(method, item.size) * item.computed_frames for item in runs)
-            self.overheads[method] = max(0.0, executed.inference_seconds(method.name) - for_frames) / len(runs)
+            for_frames = sum(self.frame_seconds(method, item.size) * item.computed_frames for item in items)
+            self.overheads[method] = max(0.0, executed.inference_seconds(method.name) - for_frames) / len(items)
 
     def frame_seconds(self, method: Method, size: InputSize) -> float:
         """Return the estimated time to compute and write one frame of a clip."""
@@ -167,26 +150,9 @@ class Planner:
             return 0.0
         if method in self._observed:
             return self._observed[method]
-        if method.identity in self.costs and (seconds := self.costs[method.identity].seconds):
-            return seconds
         if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.chosen_device == "cpu":
             return typical_seconds(method.choice.model, self._threads)
         return None
-
-
-def _with_counting_runs(items: Sequence[plan.Item], rows: Sequence[BenchRow]) -> Iterator[plan.Item]:
-    """Add the runs that measure a script to the first item of each size."""
-    by_name = {(row.prepared.dataset, row.method.name): row for row in rows}
-    seen: set[tuple[str, object]] = set()
-    for item in items:
-        row = by_name[item.dataset, item.method]
-        if item.inference and (item.method, item.size) not in seen:
-            is_first = all(method != item.method for method, _ in seen)
-            seen.add((item.method, item.size))
-            more = row.method.measuring_runs(row.clips[item.clip], is_first=is_first)
-            yield replace(item, inference=replace(item.inference, runs=1 + more))
-        else:
-            yield item
 
 
 def needs_workers(datasets: Sequence[PreparedDataset]) -> bool:

@@ -95,12 +95,10 @@ class BenchRow:
         for name, clip in self.clips.items():
             self.method.link_output(clip, self.outputs.get(name, MethodOutput(None)))
 
-    def update_counts(self) -> None:
-        """Count its stored outputs again, if they have FLOPs from another version of the counter."""
-        for name, output in self.outputs.items():
-            if self.method.has_outdated_count(output):
-                self.prepared.generate(self.clips[name])
-                self.set_output(name, self.method.with_current_count(self.clips[name], output))
+    @property
+    def has_only_errors(self) -> bool:
+        """Whether its method has run, and failed on every clip."""
+        return bool(self.outputs) and all(output.error for output in self.outputs.values())
 
     def stored_frames(self, clip: str) -> Sequence[int]:
         """Return the frames of a clip for which the method need not run again. A failure counts for all."""

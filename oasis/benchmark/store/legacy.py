@@ -3,6 +3,7 @@
 import contextlib
 import os
 from collections.abc import Sequence
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,20 @@ from oasis.core.runs.store import Store
 
 CODE_PART = "the code of OASIS"
 """The part of a model's identity in which earlier commits had a hash of some folders of OASIS."""
+
+
+def current_fields(kind: type[Any], stored: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of a stored record. Up to 0.7.0, an output had costs, and its time was a pair of numbers."""
+    if elapsed := stored.get("elapsed"):
+        stored = stored | {"seconds": elapsed[0]}
+    return {field.name: stored[field.name] for field in fields(kind) if field.name in stored}
+
+
+def current_run(stored: dict[str, Any]) -> dict[str, Any]:
+    """Return the record of a run. Format 1 listed the rows that were timed apart, and always showed runtimes."""
+    if stored.get("format") != 1:
+        return stored
+    return {name: value for name, value in stored.items() if name != "timed"} | {"format": 2}
 
 
 def has_size_and_time(path: str, state: str) -> bool:

@@ -25,29 +25,18 @@ class OutputRecord(ResultRecord):
         frames: The numbers of its frames, if it has only a sample.
         shares: For each frame, the share of its pixels that went through the network.
         extends: The hashes of earlier outputs with the same pixels, whose scores hold for it too.
-        elapsed: The seconds from file to file, and the CPU seconds of other processes meanwhile.
-        frame_seconds: A model's time per frame, without start-up and file I/O.
-        hardware: The CPU or GPU on which it was timed.
+        seconds: The time from file to file.
+        frame_seconds: A model's time per frame without start-up and file I/O, for the forecast of later jobs.
         computed: With key frames, the mean of `shares`.
         drift: The frame from which it drifts from its input, if it does.
         is_short: Whether a command wrote fewer frames than it got.
         code: The version of the code of OASIS that made it, for `oasis.core.provenance.code_version`.
+        is_confirmed: Whether other code made it, which gave the same pixels in a check of other clips.
         edited: The files of the method that changed while it ran. Only earlier versions stored such an output.
         files: The states of its `dependencies`, other than those in a model's identity. A command's files are named
             from its folder.
         has_environment: Whether variables and packages were observed, which versions before 0.7.0 did not do.
         is_observed: Whether the command's use of files could be observed.
-        module_seconds: The time of a command's model, for the whole clip.
-        is_warm: Whether that time, or `frame_seconds`, is free of warm-up.
-        is_tf32_off: Whether a command ran with TF32 turned off, which versions before 0.5.0 did not do.
-        time_remark: Why the former is missing, or how it compares with a control, as the end of a sentence.
-        timer: A hash of what it covers, and of how it was taken.
-        flops: A command's FLOPs for the whole clip.
-        table_flops: Its FLOPs for a clip of this length with frames of 320x180, if they were counted.
-        parameters: The parameters that a command used.
-        peak_bytes: The most bytes of tensors that were alive while its model ran on the clip.
-        counter: A hash of the code and the options that counted these.
-        remarks: What limits its costs, as the ends of sentences about the method.
     """
 
     KIND = "outputs"
@@ -58,28 +47,17 @@ class OutputRecord(ResultRecord):
     frames: Sequence[int] | None = None
     shares: Sequence[float] = ()
     extends: Sequence[str] = ()
-    elapsed: Sequence[float] | None = None
+    seconds: float | None = None
     frame_seconds: float | None = None
-    hardware: str = ""
     computed: float | None = None
     drift: int | None = None
     is_short: bool = False
     code: str = ""
+    is_confirmed: bool = False
     edited: Sequence[str] = ()
     files: Mapping[str, str] = field(default_factory=dict)
     has_environment: bool = False
     is_observed: bool = True
-    module_seconds: float | None = None
-    is_warm: bool = False
-    is_tf32_off: bool = False
-    time_remark: str = ""
-    timer: str = ""
-    flops: int | None = None
-    table_flops: int | None = None
-    parameters: int | None = None
-    peak_bytes: int | None = None
-    counter: str = ""
-    remarks: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,41 +88,6 @@ class ScoreRecord(ResultRecord):
     facts: Mapping[str, Any] = field(default_factory=dict)
     origin: Mapping[str, str] = field(default_factory=dict)
     dependencies: Mapping[str, str] | None = None
-
-
-@dataclass(frozen=True, kw_only=True)
-class CostRecord(ResultRecord):
-    """The size and the work of a model.
-
-    Attributes:
-        rows: Its FLOPs, as fields of `oasis.core.files.tables.Cost` without a subject.
-        parameters: Those that inference uses.
-        peak_bytes: The most bytes of tensors that are alive during one of its calls.
-        reads_values: Whether its work may depend on the content.
-        remark: What limits the count.
-    """
-
-    KIND = "costs"
-
-    rows: Sequence[Mapping[str, Any]] = ()
-    parameters: int | None = None
-    peak_bytes: int | None = None
-    reads_values: bool = False
-    remark: str = ""
-
-
-@dataclass(frozen=True, kw_only=True)
-class TimingRecord(ResultRecord):
-    """The `calls` of some models in interleaved rounds, with their identities as subjects, and the `machine`.
-
-    `code` is as in `OutputRecord`.
-    """
-
-    KIND = "timings"
-
-    calls: Sequence[Mapping[str, Any]]
-    machine: Mapping[str, Any]
-    code: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

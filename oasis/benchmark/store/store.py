@@ -3,10 +3,11 @@
 import contextlib
 import secrets
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
 
+from oasis.benchmark.store import legacy
 from oasis.benchmark.store.records import NoteRecord, ResultRecord
 from oasis.core import runs
 from oasis.core.provenance import file_hashes
@@ -31,8 +32,7 @@ class ResultStore:
     def _latest_first(self, kind: type[Record], key: str) -> Iterator[Record]:
         folder = self._folder(kind, key)
         stored = (Store(folder).get(path.stem) for path in sorted(folder.glob("[0-9]*.json"), reverse=True))
-        known = {field.name for field in fields(kind)}  # earlier versions had more
-        return (kind(**{name: values[name] for name in known & values.keys()}) for values in stored if values)
+        return (kind(**legacy.current_fields(kind, values)) for values in stored if values)
 
     def add(self, key: str, record: ResultRecord) -> None:
         """Append a record. Records are numbered, because the clocks of machines differ."""

@@ -4,7 +4,6 @@ These files are an export of the store, and they join by name. So a name stands 
 gets another, all that was exported under it moves to replaced-N, and the user is told. So do scores of other clips.
 """
 
-import itertools
 import re
 import shutil
 from collections.abc import Callable, Collection, Sequence
@@ -28,6 +27,7 @@ from oasis.core.files import tables
 from oasis.core.files.redaction import clean_text
 from oasis.core.runs.store import Store
 from oasis.data.cards.methods import MethodCard, load_method_cards
+from oasis.profiling.record import QUANTITIES, CostRecord
 from oasis.score.sampled_metrics import sampled_name
 
 LABELS = ".identities"
@@ -122,8 +122,7 @@ class ResultsFolder:
         self._set_aside([*paths, *images], f"scores of {name} from {origin}")
 
     def _drop_costs(self, name: str) -> None:
-        for row_type, device in itertools.product((tables.Cost, tables.Timing), ("cpu", "cuda")):
-            self.put_rows([], {}, row_type, device, [name])
+        rows.costs_path(self.out / "results", name).unlink(missing_ok=True)
 
     @cached_property
     def _files(self) -> dict[Path, _ScoreFile]:
@@ -233,7 +232,10 @@ class ResultsFolder:
         label = self._labels.get(card.name, {})
         fields = asdict(present or card)
         fields |= {key: getattr(card, key) for key, value in label.get("card", {}).items() if fields[key] == value}
-        if card.parameters is not None:
+        costs = rows.costs_path(self.out / "results", card.name)
+        counted = rows.read_costs(costs).parameters if costs.exists() else None
+        if counted is not None or card.parameters is not None:
+            card = replace(card, parameters=card.parameters if counted is None else counted)
             fields["parameters"] = card.parameters
         if present is None or (fields != asdict(present) and path.exists()):
             files.write_text(path, yaml.safe_dump(fields, sort_keys=False, allow_unicode=True, width=128))
@@ -241,43 +243,28 @@ class ResultsFolder:
         if label:
             self.label(card.name, card=asdict(card))
 
-    def put_rows(
-        self, new: Sequence[Any], metadata: dict[str, Any], row_type: type[Any], device: str, subjects: Collection[str]
-    ) -> None:
-        """Merge timings or FLOPs with those of earlier runs.
+    def put_costs(self, name: str, record: CostRecord) -> None:
+        """Write the costs of a method. Those of another clip or machine are set aside."""
+        path = rows.costs_path(self.out / "results", name)
+        old = rows.read_costs(path) if path.exists() else CostRecord()
+        if any(old[key].value is not None and old[key].basis != record[key].basis for key in QUANTITIES):
+            self._set_aside([path], f"costs of {name} from another clip or machine")
+        texts = {key: replace(getattr(record, key), reason=_shareable(record[key].reason)) for key in QUANTITIES}
+        rows.write_costs(path, replace(record, **texts))
 
-        Earlier rows are dropped if they belong to `subjects`, and set aside if they are from another machine or clip.
-        """
-        path = self._path_of_kind(row_type, device)
-        old_rows, before = tables.read_rows(path, row_type) if path.exists() else ([], {})
-        fingerprint = dict(metadata if new else before)
-        measured = {*subjects, *(row.subject for row in new)}
-        others = {row.subject for row in old_rows} - measured
-        if others and any(before.get(name) != fingerprint.get(name) for name in ("processor", "threads", "size")):
-            self._set_aside([path], f"{row_type.KIND} from another machine or clip")
-            measured |= others
-        remaining = [row for row in old_rows if row.subject not in measured]
-        if "busy" in fingerprint:
-            fingerprint["busy"] = sorted({*metadata.get("busy", ()), *set(before.get("busy", ())) - measured})
-        if remaining and "measured_with" in fingerprint:
-            timers = (record.get("measured_with", "").split(", ") for record in (before, fingerprint))
-            fingerprint["measured_with"] = ", ".join(sorted(set(itertools.chain(*timers)) - {""}))
-        if new or remaining:
-            tables.write_rows(path, row_type, [*new, *remaining], fingerprint)
-        else:
-            path.unlink(missing_ok=True)
+    def put_study(self, study: Sequence[Any], fingerprint: dict[str, Any]) -> None:
+        """Write the FLOPs by component, or the times of attention."""
+        folder = self.out / "results" / study[0].KIND
+        folder.mkdir(parents=True, exist_ok=True)
+        tables.write_rows(folder / "head-study.csv", type(study[0]), study, fingerprint)
 
     def put_fidelity(self, source: Path, device: str) -> None:
         """Write the table of each routing's fidelity to the dense model."""
-        path = self._path_of_kind(tables.Fidelity, device)
+        path = self.out / "results" / tables.Fidelity.KIND / f"bench-{device.partition(':')[0]}.csv"
+        path.parent.mkdir(parents=True, exist_ok=True)
         if path.exists() and _weights_of_fidelity(path) != _weights_of_fidelity(source):
             self._set_aside([path], "the routings of another model")
         files.write_text(path, source.read_text(encoding="utf-8"))
-
-    def _path_of_kind(self, row_type: type[Any], device: str) -> Path:
-        folder = self.out / "results" / row_type.KIND
-        folder.mkdir(parents=True, exist_ok=True)
-        return folder / f"bench-{'cpu' if device == 'cpu' else 'cuda'}.csv"
 
     def shown_metrics(self) -> dict[str, list[str]]:
         """Return the metrics of this run by score file. A dataset keeps its estimates until all have exact scores."""

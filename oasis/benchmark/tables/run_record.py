@@ -52,6 +52,7 @@ def with_plan(
     origins = {method.name: _origins(method) for method in methods}
     return replace(
         record,
+        is_timed=request.timing,
         rows=[replace(row, origins=origins.get(row.name, {})) for row in record.rows],
         planned={one.dataset: [one.content, list(metrics_for(one.original, request))] for one in data},
     )

@@ -1,22 +1,17 @@
 """Export the stored results of a row as a score file and previews, with every warning about its numbers."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from statistics import fmean
 from typing import Any
 
-from oasis.benchmark.costs import peak_memory, timing
-from oasis.benchmark.costs.method_profiling import MethodCosts
 from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.leaderboard.columns import describe_protocol
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
-from oasis.benchmark.methods.base import MethodOutput
-from oasis.benchmark.methods.command import CommandMethod
 from oasis.benchmark.methods.outputs import OutputsMethod
-from oasis.benchmark.methods.stopwatch import Elapsed
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws
 from oasis.benchmark.planning.scores import Scored, uncorrected, with_reasons
@@ -26,7 +21,6 @@ from oasis.benchmark.store.records import ScoreRecord
 from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.core.files.tables import Estimate, Score
 from oasis.core.runs.formatting import list_names
-from oasis.profiling.gpu.module_costs import format_size
 from oasis.score import bit_depth, registry, undefined_frames
 from oasis.score.align import NOT_ALIGNED
 from oasis.score.align.inspection import PLACED
@@ -35,6 +29,7 @@ from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.metrics.meter import Result
 from oasis.score.sampled_metrics import sampled_name, unit_of
 
+CONFIRMED = "reuses outputs from earlier code of OASIS, which gave the same pixels in a check"
 SHIFTED_INPUT = (
     "the LQ input is sampled {} pixels off centre, which shifts this output; pass only the ground truth as --data for "
     "a centred input, or --align as-is to score the shift"
@@ -47,13 +42,11 @@ class Tabulation:
 
     Attributes:
         results: The output folder.
-        costs: What counting and timing found, by the identity of the method.
         skipped_metrics: Why each metric without weights is skipped.
         problems: The messages about failed scores, by dataset and method.
     """
 
     results: ResultsFolder
-    costs: Mapping[str, MethodCosts]
     skipped_metrics: Mapping[str, str]
     problems: dict[str, list[str]] = field(default_factory=dict)
     _logged: set[str] = field(default_factory=set)
@@ -65,15 +58,12 @@ class Tabulation:
         errors = {clip: output.error for clip, output in row.outputs.items()}
         skipped = {sampled_name(name): reason for name, reason in self.skipped_metrics.items()}
         scored = with_reasons(export.scored(), errors, {**skipped, **self.skipped_metrics})
-        costs = self.costs.get(row.method.identity, MethodCosts())
         if draws is None or row.request.asks_for_estimates:  # otherwise the exact scores will tell
             self._report(export, scored)
-        card = row.method.card()
-        parameters = export.parameters if costs.parameters is None else costs.parameters
-        self.results.put_card(card if parameters is None else replace(card, parameters=parameters))
+        self.results.put_card(row.method.card())
         codes = {output.record.code for output in export.outputs.values()}
         self.results.note_code(row.method.name, row.prepared.dataset, codes)
-        has_changed = self.results.put_scores(scored, export.conditions(scored, costs), export.kind)
+        has_changed = self.results.put_scores(scored, export.conditions(scored), export.kind)
         folder = self.results.frames_folder(row.prepared.dataset, export.kind)
         shown = row.previewed_frames if draws else dict.fromkeys(row.scored_outputs())
         row.link_outputs()
@@ -119,9 +109,6 @@ class _RowExport:
         findings = ((clip, record.misalignment) for clip in self.outputs for record in self.records[clip])
         self.misalignments = {clip: finding for clip, finding in findings if finding}
         self.copies = list(filter(self._is_copy_of_gt, self.outputs))
-        self.may_have_used_tf32 = isinstance(row.method, CommandMethod) and any(
-            row.method.may_have_used_tf32(output.record) for output in self.outputs.values()
-        )
 
     def _is_copy_of_gt(self, clip: str) -> bool:
         facts = (record.facts for record in self.records[clip])
@@ -221,20 +208,15 @@ class _RowExport:
             if names:
                 yield f"The output of {self.row.method.title} {finding} {list_names(names)}"
 
-    def conditions(self, scored: Scored, costs: MethodCosts) -> Conditions:
+    def conditions(self, scored: Scored) -> Conditions:
         """Return what must accompany the scores."""
         row, method, prepared = self.row, self.row.method, self.row.prepared
         dataset = prepared.original
         sample = f"estimated from a sample (seed {row.request.seed})" if self.kind is Estimate else ""
-        times = [output.elapsed for output in self.outputs.values() if output.elapsed]
         computed = self._mean([output.record.computed for output in self.outputs.values()])
-        flops = self._flops_of_command()
-        warm = [clip for clip, output in self.outputs.items() if output.record.is_warm]
-        sizes = {f"{size.width}x{size.height}" for size in prepared.sizes.values()}
         weights, original_weights = method.weights
         return Conditions(
             title=dataset.title,
-            size=sizes.pop() if len(sizes) == 1 else "",
             weights=weights,
             original_weights=original_weights,
             part=", ".join(filter(None, (prepared.part, sample))),
@@ -245,87 +227,27 @@ class _RowExport:
                 *bit_depth.describe(scored.rows, scored.fingerprint),
             ),
             caveats=(
-                *self._caveats_of_command(),
+                *[f"{method.title} {CONFIRMED}"] * any(one.record.is_confirmed for one in self.outputs.values()),
                 *self._caveats_of_matrices(),
                 *method.caveats(dataset),
                 *prepared.caveats(),
-                *costs.caveats(method.title, dataset.name),
                 *filter(None, [describe_protocol(dataset.card, row.scoring.plan.measures)]),
             ),
             protocol=str(method.protocol or ""),
-            seconds=None if self.may_have_used_tf32 else self._per_mean_frame(self._seconds),
-            model_seconds=None if self.may_have_used_tf32 else self._per_mean_frame(self._model_seconds, warm),
-            is_warm=bool(warm),
-            is_script=any(output.record.module_seconds is not None for output in self.outputs.values()),
-            is_tf32_off=not self.may_have_used_tf32,
-            busy=bool(times) and Elapsed(*map(sum, zip(*times, strict=True))).busy,
-            hardware=" and ".join(sorted({output.record.hardware for output in self.outputs.values()} - {""})),
+            seconds=self._seconds_per_frame(),
             computed=computed and round(computed, 4),
-            flops=costs.flops_by_dataset.get(dataset.name, flops),
-            peak_bytes=self._peak_bytes(costs),
             material=prepared.content,
             made_by=row.made_by,
         )
 
-    @property
-    def parameters(self) -> int | None:
-        """The parameters that a command used, if it was counted."""
-        counts = (output.record.parameters for output in self.outputs.values())
-        return max((count for count in counts if count is not None), default=None)
+    def _seconds_per_frame(self) -> float | None:
+        """Return the time from file to file, if all outputs are whole clips."""
+        times = [output.record.seconds if output.frames is None else None for output in self.outputs.values()]
+        frames = sum(self.row.clips[clip].size.frames for clip in self.outputs)
+        return float(f"{sum(filter(None, times)) / frames:.4g}") if times and all(times) else None
 
-    def _peak_bytes(self, costs: MethodCosts) -> dict[str, int]:
-        """Return the peak memory on the timed clip and on the largest clip of the dataset, where it is known."""
-        if self.row.prepared.original.name in costs.flops_by_dataset:
-            return {}  # on these clips, the model takes other branches than in its trace
-        largest = peak_memory.largest_clip(self.row.prepared)
-        peaks = {size: costs.peak_bytes.get(size) for size in (timing.SIZE, largest)}
-        for clip, output in self.outputs.items():
-            if output.record.peak_bytes and self.row.clips[clip].size[:3] == largest:
-                peaks[largest] = output.record.peak_bytes
-        return {format_size(size): peak for size, peak in peaks.items() if peak}
-
-    def _flops_of_command(self) -> float | None:
-        """Return the FLOPs of a command per frame of 320x180, if every clip has a count at that size."""
-        counts = {clip: output.record.table_flops for clip, output in self.outputs.items()}
-        return self._mean([None if x is None else x / self.row.clips[clip].size.frames for clip, x in counts.items()])
-
-    def _caveats_of_command(self) -> Iterator[str]:
-        title = self.row.method.title
-        if self.may_have_used_tf32:
-            yield f"{title} has no time, because an earlier version of OASIS ran it with TF32; --no-cache runs it again"
-        elif on_time := next(filter(None, (output.record.time_remark for output in self.outputs.values())), None):
-            yield f"{title} {on_time}"
-        remarks = (remark for output in self.outputs.values() for remark in output.record.remarks)
-        yield from (f"{title} {remark}" for remark in dict.fromkeys(remarks))
-        records = (output.record for output in self.outputs.values())
-        if any(record.files and record.module_seconds is None and not record.remarks for record in records):
-            yield f"{title} has no FLOPs, because an earlier version of OASIS ran it; --no-cache runs it again"
-
-    def _seconds(self, output: MethodOutput, frames: int) -> float | None:
-        """Return the time per frame from file to file. A sample leaves out a model's start-up."""
-        if output.record.frame_seconds is not None and (self.kind is Estimate or output.frames):
-            return output.record.frame_seconds
-        return output.elapsed.seconds / frames if output.elapsed else None
-
-    def _model_seconds(self, output: MethodOutput, frames: int) -> float | None:
-        """Return the time per frame in a model, or in the modules of a command."""
-        record = output.record
-        return record.frame_seconds if record.module_seconds is None else record.module_seconds / frames
-
-    def _per_mean_frame(
-        self, seconds_of: Callable[[MethodOutput, int], float | None], clips: Sequence[str] = ()
-    ) -> float | None:
-        """Return the time for a frame of the dataset's mean size, from the time per frame of some outputs, or all."""
-        rates: list[float | None] = []
-        for clip in clips or self.outputs:
-            size = self.row.clips[clip].size
-            seconds = seconds_of(self.outputs[clip], size.frames)
-            rates.append(seconds and seconds / (size.height * size.width))
-        rate = self._mean(rates, clips)
-        return rate and float(f"{rate * sum(map(self.row.pixels, self.row.clips)) / self.row.prepared.frames:.4g}")
-
-    def _mean(self, values: Sequence[float | None], clips: Sequence[str] = ()) -> float | None:
-        """Return the mean of a value of some outputs or all, weighted by their pixels; None if any is unknown."""
+    def _mean(self, values: Sequence[float | None]) -> float | None:
+        """Return the mean of a value of each output, weighted by their pixels; None if any is unknown."""
         known = [value for value in values if value is not None]
-        pixels = [self.row.pixels(clip, self.outputs[clip]) for clip in clips or self.outputs]
+        pixels = [self.row.pixels(clip, output) for clip, output in self.outputs.items()]
         return fmean(known, pixels) if known and len(known) == len(pixels) else None

@@ -26,7 +26,6 @@ CostKind = Literal["dense", "useful", "executed"]
 Study = Literal["routing", "schedule"]
 HarmKind = Literal["head", "pair", "layer"]
 _SHARE, _POSITIVE = (1e-12, 1), (1e-12, 1e12)
-KEY_FRAMES_ON = "key frames on "  # starts the `backend` of a `Timing` that holds only for the dataset named after it
 ALL_HEADS = "all"  # stands for all heads of a layer in the rows of `Harm`
 # Statistics whose sums over heads are columns of `ExecutedRouting`; the last is each head's importance by ablation.
 TOTALS = ("kl_mean", "kl_rel", "out_err", "write_change", "latent_mse")

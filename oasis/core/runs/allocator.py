@@ -28,6 +28,13 @@ def keep_freed_memory() -> bool:
     return bool(mallopt(_M_MMAP_THRESHOLD, LARGEST_KEPT_BLOCK) and mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES))
 
 
+def variables_for_programs() -> dict[str, str]:
+    """Return the environment that gives another program the allocator of `keep_freed_memory`."""
+    if "glibc.malloc." in os.environ.get("GLIBC_TUNABLES", ""):
+        return {}
+    return {"MALLOC_MMAP_THRESHOLD_": str(LARGEST_KEPT_BLOCK), "MALLOC_TRIM_THRESHOLD_": str(KEPT_BYTES)}
+
+
 def release_freed_memory() -> None:
     """Return the free parts of the heap to the kernel, before work that needs blocks of other sizes."""
     if platform.libc_ver()[0] == "glibc":

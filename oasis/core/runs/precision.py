@@ -1,8 +1,8 @@
 """The TF32 policy: what OASIS calls float32 is computed in IEEE float32, on every device.
 
 On Ampere and newer GPUs, cuDNN by default rounds the operands of float32 convolutions to TF32, which has a 10-bit
-mantissa. That error of about 1e-3 exceeds the tolerance of exact comparisons, and a timing would be that of another
-type than its label says. Inference, metrics, comparisons and timings therefore turn it off. Training does not.
+mantissa. That error of about 1e-3 exceeds the tolerance of exact comparisons. Inference, metrics and comparisons
+therefore turn it off. Training does not, nor does the timing of a method: users run it under torch's default.
 """
 
 import contextlib
@@ -38,11 +38,6 @@ def exact_float32() -> Iterator[None]:
         torch.set_float32_matmul_precision(matmul_precision)
         for operator, precision in zip(_operators(), precisions, strict=True):
             operator.fp32_precision = precision
-
-
-def tf32_enabled() -> bool:
-    """Return whether float32 convolutions or matrix products may currently run in reduced precision."""
-    return any(operator.fp32_precision not in ("ieee", "none") for operator in _operators())
 
 
 def _operators() -> list[Any]:

@@ -236,7 +236,7 @@ class UpscalerAdapter(VideoAdapter):
     def restriction(self, table: RoutingTable) -> Observer:
         """Return the observer that applies a routing. It joins the layers of one call, so that each head runs once."""
         if table.parts:
-            return _restriction_by_name(table.patterns_of(table.parts[0]))
+            return restriction_by_name(table.patterns_of(table.parts[0]))
         layers, heads = self.description.shape
         if (len(table.layers), table.heads) != (layers, heads):
             raise UserError(
@@ -411,7 +411,7 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
     keep_positions(network.network)
     whole = UpscalerAdapter(
         name=loaded.name,
-        weights_sha256=loaded.weights_sha256,
+        weights_sha256=loaded.weights_sha256 or loaded.code_sha256,  # a function shows no weights
         trained=loaded.trained,
         code_sha256=loaded.code_sha256,
         dependencies_sha256=loaded.dependencies_sha256,
@@ -448,7 +448,9 @@ def _with_axial_layers(observe: Any) -> Observer:
     return observe
 
 
-def _restriction_by_name(patterns: Mapping[str, Sequence[Pattern]]) -> Observer:
+def restriction_by_name(patterns: Mapping[str, Sequence[Pattern]]) -> Observer:
+    """Return the observer that applies the patterns of named layers."""
+
     def patterns_of(call: AttentionCall) -> Sequence[Pattern]:
         of_layer = patterns.get(layer_name(call), ())
         if len(of_layer) not in (0, call.query.shape[1]):

@@ -16,6 +16,7 @@ from torch import Tensor, nn
 
 from oasis.core.luma import BT601_LIMITED
 from oasis.core.observer import cuda_calls
+from oasis.core.runs.sections import section
 from oasis.core.runs.seeding import seeded
 from oasis.core.runs.user_code import SHARED_STATE, ImportScope
 from oasis.errors import UserError
@@ -32,6 +33,8 @@ from oasis.score.metric_conventions import RANGES
 
 CHUNK_FRAMES = 33
 """Frames that `oasis upscale` passes to a video model at a time, unless --tile says otherwise."""
+NETWORK = "network"
+"""The section in which the user's code runs, without our conversion of its input and its output."""
 _LUMA: list[float] = BT601_LIMITED.tolist()
 _mid_clip: set[int] = set()
 """The `id` of each stateful module or function that is between two outputs of a clip."""
@@ -236,7 +239,8 @@ class CustomNetwork(PublishedNetwork):
         return self._step(_to_layout(inputs, self.convention.layout or "tchw").contiguous())
 
     def _step(self, *inputs: Any) -> Any:
-        return (getattr(self.network, self.method) if self.method else self.network)(*inputs)
+        with section(NETWORK):
+            return (getattr(self.network, self.method) if self.method else self.network)(*inputs)
 
     def _to_input(self, frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "t c i j"]:
         convention = self.convention

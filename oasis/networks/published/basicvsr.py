@@ -257,4 +257,4 @@ def from_mmagic(name: str) -> str:
 
 def build(name: str) -> Recurrent:
     """Build the network with random weights."""
-    return Recurrent(name, SCALE, BasicVSR().to(memory_format=torch.channels_last))  # faster on a CPU
+    return Recurrent(name, SCALE, BasicVSR()).with_channels_last_on_cpu()

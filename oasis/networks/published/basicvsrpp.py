@@ -137,4 +137,4 @@ class _Alignment(nn.Module):
 
 def build(name: str) -> Recurrent:
     """Build the network with random weights."""
-    return Recurrent(name, SCALE, BasicVSRPlusPlus().to(memory_format=torch.channels_last))  # faster on a CPU
+    return Recurrent(name, SCALE, BasicVSRPlusPlus()).with_channels_last_on_cpu()

@@ -47,4 +47,4 @@ def _split(joined: Features) -> tuple[Frame, Features]:
 
 def build(name: str) -> Recurrent:
     """Build the network with random weights."""
-    return Recurrent(name, SCALE, RealBasicVSR().to(memory_format=torch.channels_last))  # faster on a CPU
+    return Recurrent(name, SCALE, RealBasicVSR()).with_channels_last_on_cpu()

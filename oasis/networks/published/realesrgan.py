@@ -3,8 +3,6 @@
 The architectures come from spandrel. The compact ones are plain convolution stacks, fast enough for video.
 """
 
-import torch
-
 from oasis.networks.base import SCALE, SingleImage
 
 CONVOLUTIONS = {"realesr-general-x4v3": 32, "realesr-animevideov3": 16}
@@ -18,4 +16,4 @@ def build(name: str) -> SingleImage:
 
     compact = CONVOLUTIONS.get(name)
     network = Compact(num_conv=compact) if compact else ESRGAN()
-    return SingleImage(name, SCALE, network.to(memory_format=torch.channels_last))  # a third faster on a CPU
+    return SingleImage(name, SCALE, network).with_channels_last_on_cpu()

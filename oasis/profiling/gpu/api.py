@@ -1,7 +1,6 @@
 """`oasis.forecast`: the estimated time and peak memory of any module on a GPU."""
 
 import contextlib
-import copy
 import functools
 import threading
 import traceback
@@ -24,6 +23,7 @@ from oasis.profiling.recording.device import NeedsValues
 from oasis.profiling.recording.lines import line_of
 from oasis.profiling.recording.meta_device import without_values
 from oasis.profiling.recording.recorder import Recorder
+from oasis.profiling.routed import copy_with_routing
 from oasis.profiling.shapes import restoring_state
 from oasis.profiling.trace.model import Metadata, Recording, Trace
 from oasis.profiling.trace.records import COMPILED
@@ -113,7 +113,10 @@ def _copy_on_gpu(model: nn.Module, device: SimulatedGpu) -> nn.Module:
     for value in (value for module in model.modules() for value in vars(module).values()):
         if isinstance(value, Tensor) and not value.is_leaf:  # computed from parameters, as by `weight_norm`
             twins[id(value)] = without_values(value)
-    return copy.deepcopy(model, dict(twins)).to("meta")
+    moved = copy_with_routing(model, dict(twins)).to("meta")
+    if use_layout_for := getattr(moved, "use_layout_for", None):  # as some published networks have
+        use_layout_for("cuda")
+    return moved
 
 
 def _is_compiled(module: nn.Module) -> bool:

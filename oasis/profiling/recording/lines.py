@@ -21,6 +21,7 @@ _BETWEEN = (
     "oasis.profiling.",
     "oasis.core.observer.",
     "oasis.attention.capture.",
+    "oasis.attention.positions.",
 )
 """The Python modules between a line of the model and its operator."""
 _STANDARD_LIBRARY = sysconfig.get_paths()["stdlib"]

@@ -118,6 +118,7 @@ def measure_cost(
     """
     from oasis.profiling.scripts.kinds import measure_kinds  # a question about a saved trace need not import torch
     from oasis.profiling.scripts.rounds import NotTimed, time_rounds
+    from oasis.profiling.scripts.warming import warm_job
 
     def run(job: Job, purpose: str) -> Reports:
         logger.info(f"running {program.title} {purpose}")
@@ -133,7 +134,9 @@ def measure_cost(
         return replace(measured, forecasts=cost.forecasts, recorded=recorded)
     if not time:
         return cost
-    job = replace(job, positions=counted.positions, warm_up=program.takes_many_clips, options={"memory": True})
+    job = replace(job, positions=counted.positions, options={"memory": True})
+    if program.discards_output:
+        job = warm_job(program, job, model_of(recorded))
     try:
         timed = time_rounds(run, job, count.plan, rounds)
         kinds = cost.kinds if count.why_no_flops else measure_kinds(run, job, count.plan, timed.reports, trace=trace)
@@ -193,6 +196,7 @@ class ScriptCost:
                 depth=module.count(".") + 1,
                 calls=count.calls_by_module.get(module) or None,
                 moved_bytes=count.bytes_by_module.get(module, 0),
+                fusable_bytes=count.fusable_bytes.get(module, 0),
                 kinds=kinds.get(module),
             )
 
@@ -212,6 +216,7 @@ class ScriptCost:
             flops=self.count.flops,
             peak_bytes=max((part.peak_bytes or 0 for part in parts), default=None),
             moved_bytes=sum(part.moved_bytes or 0 for part in parts),
+            fusable_bytes=sum(part.fusable_bytes for part in parts),
         )
         if self.times is None:
             return total
@@ -268,7 +273,7 @@ class ScriptCost:
         if not self.times.is_warm:
             yield (
                 "* These times include warm-up and any compilation, because the script never repeated its first "
-                "calls. For warm times, give it several clips of one size."
+                "calls. For warm times, pass it with placeholders, or give it several clips of one size."
             )
         if hidden := ", ".join(self.times.missing(self.count.working_parts)):
             yield f"The time of {hidden} is in the row of the compiled function or CUDA graph that runs it."

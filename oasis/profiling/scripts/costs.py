@@ -10,7 +10,7 @@ from oasis.profiling.gpu.estimate import beside_each_other, estimate_run
 from oasis.profiling.gpu.other_gpus import check_has_seen
 from oasis.profiling.gpu.verdict import Forecast
 from oasis.profiling.scripts.jobs import Reports
-from oasis.profiling.scripts.model_rule import EXCLUDED, LOADING, ScriptModel
+from oasis.profiling.scripts.model_rule import EXCLUDED, LOADING, ScriptModel, UnknownPart
 from oasis.profiling.scripts.part_names import LOOSE, PartChoice
 from oasis.profiling.scripts.times import TimingPlan
 from oasis.profiling.scripts.weights import identify_weights
@@ -94,7 +94,7 @@ class ScriptCount:
         parts = _count_parts(model)
         left_out = tuple(_describe_left_out(model))
         if not parts and model.choice.exclude:
-            raise UserError(f"no part of the script is left besides {', '.join(left_out)}; exclude fewer parts")
+            raise UnknownPart(f"no part of the script is left besides {', '.join(left_out)}; exclude fewer parts")
         uncounted = Counter(f"a kernel after {line}" for line in model.leaving_torch())
         attention = Counter[str]()
         for part in parts.values():

@@ -49,7 +49,9 @@ class Job:
         parts: The parts that the user excludes or includes.
         formulas: The file with the user's FLOP formulas.
         is_control: Whether the routing is applied in every way, except that no head is restricted.
-        warm_up: Whether the script gets its first clip twice, so that the first pass need not be timed.
+        warm_up: Whether the script gets its clip again, so that the first pass need not be timed.
+        repeats: The groups of calls that the probe makes again, for the same purpose; see `times.group_of`.
+        rounds: How many such further clips or calls there are.
         gpu: With it, a "count" runs on shapes alone, and the script sees this GPU.
         protects_files: Whether the script must not write over the user's files, although it runs on real values.
         writable: The folders into which a script that `is_confined` may write, besides its temporary one.
@@ -66,6 +68,8 @@ class Job:
     formulas: Path | None = None
     is_control: bool = False
     warm_up: bool = False
+    repeats: Sequence[str] = ()
+    rounds: int = 1
     gpu: Gpu | None = None
     protects_files: bool = False
     writable: Sequence[Path] = ()
@@ -74,6 +78,11 @@ class Job:
     def is_confined(self) -> bool:
         """Whether the script may write only into a temporary folder, because its results are not the user's own."""
         return self.protects_files or self.gpu is not None
+
+    @property
+    def is_warmed_up(self) -> bool:
+        """Whether its run makes more calls than those of one clip."""
+        return self.warm_up or bool(self.repeats)
 
     def environment(self, base: Mapping[str, str], out: Path, *observers: str, **more: Any) -> dict[str, str]:
         """Return the environment of the script, whose reports go to `out`; see `launch.environment`."""
@@ -87,6 +96,7 @@ class Job:
             "routing": bool(self.routing),
             "is_control": self.is_control,
             "replays": bool(self.positions),
+            "rounds": self.rounds if self.repeats else 0,
             "compiles": not self.routing and self.name in ("time", "kinds"),
             "parts": self.parts._asdict(),
             "formulas": self.formulas and str(out / "formulas.py"),
@@ -99,7 +109,7 @@ class Job:
             files.write_text(out / "routing.json", json.dumps(_routing_input(self.routing)))
         if self.formulas:  # a copy, so that the outputs do not seem to depend on that file
             files.write_bytes(out / "formulas.py", self.formulas.read_bytes())
-        for name, value in {"positions": self.positions, **self.inputs}.items():
+        for name, value in {"positions": self.positions, "repeats": list(self.repeats), **self.inputs}.items():
             files.write_text(out / f"{name}.json", json.dumps(value))
         if not settings["compiles"]:
             variables["TORCHDYNAMO_DISABLE"] = "1"  # compiled code hides its modules and its attention
@@ -186,6 +196,11 @@ class Reports:
     def gpus(self) -> str:
         """The names of the GPUs that a timed run used."""
         return " and ".join(sorted({entry["name"] for entry in self.of("gpu")}))
+
+    @property
+    def tf32(self) -> str | None:
+        """The operators that could round float32 to TF32 in the last timed call on a GPU; None without one."""
+        return next((entry["tf32"] for entry in reversed(self.of("call")) if entry["uses_gpu"]), None)
 
     def of(self, kind: str) -> list[Entry]:
         """Return the entries of one kind."""

@@ -18,7 +18,7 @@ SAMPLES = 4
 
 def measure_kinds(run: Runner, job: Job, plan: TimingPlan, timed: Reports, *, trace: bool) -> ScriptKinds:
     """Run a script once more, and profile some of the calls that were warm in its `timed` run."""
-    calls = model_calls(timed, plan, warmed_up=job.warm_up)
+    calls = model_calls(timed, plan, warmed_up=job.is_warmed_up)
     groups = dict(iter(calls[~calls["is_warm_up"]].groupby("group", observed=True)))
     entries = timed.of("call")
     samples = {name: _sample(group, entries) for name, group in groups.items()}

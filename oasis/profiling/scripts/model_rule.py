@@ -27,6 +27,10 @@ LOADING = "loading"
 UNUSED = "calls that do not lead to the frames"
 
 
+class UnknownPart(UserError):
+    """The user's choice of parts does not fit the script."""
+
+
 @dataclass
 class CallerSummary:
     """All calls that a script made from one call stack.
@@ -254,4 +258,6 @@ def _check_names(callers: Mapping[str, CallerSummary], choice: PartChoice) -> No
             is_caller = any(matches(wanted, *caller.names) for caller in callers.values())
             if not is_caller and not (option == "include" and any(matches(wanted, name) for name in inner)):
                 parts = dict.fromkeys(caller.part for caller in callers.values() if caller.is_module or caller.has_cost)
-                raise UserError(f"--{option} {wanted}: the script called no such part; choose from {', '.join(parts)}")
+                raise UnknownPart(
+                    f"--{option} {wanted}: the script called no such part; choose from {', '.join(parts)}"
+                )

@@ -63,6 +63,7 @@ class Program(ABC):
         frames: The file or folder of that input, if known.
         length: The number of its frames, if known.
         takes_many_clips: Whether it can be given a warm-up clip.
+        discards_output: Whether it writes only into a temporary folder, so that its calls may be repeated.
         is_input_unread: Whether a run has shown that it ignores the input that it gets.
         kernels: The stand-ins that it needs, which `start` adds to each job.
     """
@@ -72,6 +73,7 @@ class Program(ABC):
     frames: Path | None = None
     length: int | None = None
     takes_many_clips = False
+    discards_output = False
     is_input_unread = False
     kernels: MissingKernels
 

@@ -119,7 +119,7 @@ def time_rounds(
         reports = run(jobs[variant], purpose)
         if obstacle := plan.obstacle(reports):
             raise NotTimed(obstacle)
-        times[variant].append(ScriptTimes.of(reports, plan, warmed_up=job.warm_up))
+        times[variant].append(ScriptTimes.of(reports, plan, warmed_up=job.is_warmed_up))
         return reports
 
     # Each round starts one variant later. The given job must end the last round, so that its outputs remain.

@@ -5,8 +5,8 @@ later calls with the same shapes and FLOPs. If there are none, its own time must
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
@@ -58,7 +58,7 @@ class TimingPlan:
         for call in calls:
             by_caller[call.caller.key] += call.repeats
             if call.caller.key in parts:
-                by_group[_group_of_call(call)] += call.repeats
+                by_group[group_of_call(call)] += call.repeats
         costly = {key: caller for key, caller in model.callers.items() if caller.has_cost}
         required = {key: caller for key, caller in costly.items() if key in parts or caller.record.is_nested}
         others = {key: caller for key, caller in costly.items() if key not in parts}
@@ -70,14 +70,6 @@ class TimingPlan:
             work={group: work for run in model.trace.runs for group, work in _varying_work(run).items()},
             has_loose_kernels=any(caller.record.callee.startswith("fused_attention ") for caller in required.values()),
         )
-
-    def with_callers_of(self, others: Iterable["TimingPlan"]) -> "TimingPlan":
-        """Return this plan for a run that also has the inputs of other plans."""
-        plan = self
-        for other in others:
-            names = ("parts", "required", "inseparable", "work")
-            plan = replace(plan, **{name: getattr(other, name) | getattr(plan, name) for name in names})
-        return plan
 
     def part_of(self, entry: Entry) -> str:
         """Return the part of a timed call, or "". Other content can take a branch that the counting run did not."""
@@ -103,7 +95,8 @@ class TimingPlan:
         return ""
 
 
-def _group_of_call(call: Call) -> str:
+def group_of_call(call: Call) -> str:
+    """Return the `group_of` a call in a trace."""
     return group_of({"callee": call.caller.callee, "signature": call.signature})
 
 
@@ -121,7 +114,7 @@ def _parts_of_opaque_calls(calls: Sequence[Call], parts: Mapping[str, str]) -> d
 def _varying_work(run: Run) -> dict[str, list[float]]:
     work = defaultdict[str, list[float]](list)
     for call in run.calls:
-        work[_group_of_call(call)].append(float(f"{sum(step.flops for step in call.steps):.1e}"))
+        work[group_of_call(call)].append(float(f"{sum(step.flops for step in call.steps):.1e}"))
     return {group: flops for group, flops in work.items() if len(set(flops)) > 1}
 
 
@@ -137,19 +130,16 @@ def _table(reports: Reports) -> pd.DataFrame:
 
 
 def model_calls(reports: Reports, plan: TimingPlan, *, warmed_up: bool = False) -> pd.DataFrame:
-    """Return the model's calls in a timed run. With `warmed_up`, the run had the plan's input twice.
+    """Return the model's calls in a timed run. With `warmed_up`, the run had further clips or repeats.
 
     The columns say how long each call took (`elapsed`) and what it costs in the steady state (`seconds`), whether it is
-    a first call (`is_first`), one without a warm equal (`is_cold`), or part of the warm-up (`is_warm_up`).
+    a first call (`is_first`), one without a warm equal (`is_cold`), or one beyond those of the plan
+    (`is_warm_up`). `low` and `high` are the 20th and 80th percentile of `seconds`.
     """
     entries = reports.of("call")
     calls = _table(reports)
     calls["part"] = pd.Categorical(list(map(plan.part_of, entries)))[reports.calls["entry"]]
-    is_new = calls["number"] == 0
-    if warmed_up:  # another shape then costs little on a CPU, but a GPU plans, tunes or loads kernels for each
-        uses_gpu = np.array([entry["uses_gpu"] for entry in entries], dtype=bool)[calls["entry"]]
-        is_new &= uses_gpu | ~calls.duplicated(["process", "callee"])
-    calls["is_first"] = is_new | calls["compiled"]
+    calls["is_first"] = (calls["number"] == 0) | calls["compiled"]
     calls["work"] = 0.0
     for group, work in plan.work.items():
         rows = calls["group"] == group
@@ -158,12 +148,15 @@ def model_calls(reports: Reports, plan: TimingPlan, *, warmed_up: bool = False) 
     calls["elapsed"] = _shared_seconds(calls["start"].to_numpy(), calls["end"].to_numpy()) - calls["untimed"]
     calls["elapsed"] = calls["elapsed"].clip(lower=0)
     later = calls["elapsed"].mask(calls["is_first"])
-    steady = later.groupby([calls["group"], calls["work"]], observed=True).transform("median")
-    calls["is_cold"] = steady.isna()
-    calls["seconds"] = later.fillna(steady).fillna(calls["elapsed"])
+    equals = later.groupby([calls["group"], calls["work"]], observed=True)
+    calls["is_cold"] = equals.transform("median").isna()
     of_clip = np.array([plan.calls.get(group_of(entry), 0) * warmed_up for entry in entries])[calls["entry"]]
     by_group = calls.groupby("group", observed=True)["entry"]
-    calls["is_warm_up"] = (by_group.cumcount() < of_clip) & (by_group.transform("size") > of_clip)
+    further = (by_group.transform("size") - of_clip).where(of_clip > 0, 0)
+    calls["is_warm_up"] = by_group.cumcount() < further
+    for name, share in {"low": 0.2, "seconds": 0.5, "high": 0.8}.items():
+        steady = equals.transform("quantile", share)
+        calls[name] = later.mask(further > 0).fillna(steady).fillna(calls["elapsed"])
     return calls
 
 
@@ -189,6 +182,8 @@ class ScriptTimes:
         warm_up: What first calls and the warm-up clip took beyond `seconds`.
         is_warm: Whether the times are those of the steady state.
         peak: The most memory on one GPU from the first to the last call of the model, between its calls too.
+        low: The seconds of all parts if each call that was made again took the 20th percentile of its times.
+        high: The same for the 80th.
     """
 
     seconds: Mapping[str, float]
@@ -199,6 +194,8 @@ class ScriptTimes:
     warm_up: float = 0.0
     is_warm: bool = False
     peak: int = 0
+    low: float = 0.0
+    high: float = 0.0
 
     @classmethod
     def of(cls, reports: Reports, plan: TimingPlan | None = None, *, warmed_up: bool = False) -> "ScriptTimes":
@@ -206,10 +203,12 @@ class ScriptTimes:
         plan = plan or TimingPlan()
         calls = model_calls(reports, plan, warmed_up=warmed_up)
         timed = calls[~calls["is_warm_up"]]
-        peaks = calls[calls["peak"] > 0].groupby("part", observed=True)["peak"].max()
+        trials = calls.index[calls["is_first"] & ~calls["is_cold"]]  # their peaks include the trials of kernels
+        peaks = calls[calls["peak"] > 0].drop(trials, errors="ignore").groupby("part", observed=True)["peak"].max()
         start = calls["start"].min() if len(calls) else reports.ended
         is_left_out = np.array([plan.parts.get(entry["caller"]) == "" for entry in reports.of("call")], dtype=bool)
         during = (reports.calls["start"] >= start) & (reports.calls["end"] <= calls["end"].max())
+        during[trials] = False
         spans = reports.calls[during & ~is_left_out[reports.calls["entry"]]]
         between = spans["peak_before"][spans["start"] > start]
         return cls(
@@ -221,6 +220,8 @@ class ScriptTimes:
             warm_up=max(0.0, float(calls["elapsed"].sum() - timed["seconds"].sum())),
             is_warm=bool(timed["seconds"][timed["is_cold"]].sum() <= MAX_COLD_SHARE * timed["seconds"].sum()),
             peak=int(max(spans["peak"].max(initial=0), between.max(initial=0))),
+            low=float(timed["low"].sum()),
+            high=float(timed["high"].sum()),
         )
 
     @property

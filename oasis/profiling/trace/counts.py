@@ -43,6 +43,7 @@ class FlopCount:
         calls_by_module: How often each module was called.
         bytes_by_module: The bytes that the operators of each module read and wrote, children included.
         peak_by_module: The most bytes of tensors that were alive while each module ran, weights and inputs included.
+        fusable_bytes: The bytes of normalisation, elementwise operators and copies by module, children included.
         attention_by_module: The FLOPs of attention without its projections, children included.
         attention_by_kind: The FLOPs of attention by `oasis.profiling.kinds.AttentionKind`.
         left_out: The FLOPs that ran but are not in `total`, by the reason.
@@ -50,7 +51,7 @@ class FlopCount:
     """
 
     SUMMED: ClassVar[tuple[str, ...]] = (
-        *("by_module", "by_operator", "uncounted", "calls_by_module", "bytes_by_module"),
+        *("by_module", "by_operator", "uncounted", "calls_by_module", "bytes_by_module", "fusable_bytes"),
         *("attention_by_module", "attention_by_kind", "left_out", "missing"),
     )
     """The fields that add up over several passes."""
@@ -67,6 +68,7 @@ class FlopCount:
     notes: tuple[str, ...] = ()
     calls_by_module: dict[str, int] = field(default_factory=dict)
     bytes_by_module: dict[str, int] = field(default_factory=dict)
+    fusable_bytes: dict[str, int] = field(default_factory=dict)
     peak_by_module: dict[str, int] = field(default_factory=dict)
     attention_by_module: dict[str, int] = field(default_factory=dict)
     attention_by_kind: dict[str, int] = field(default_factory=dict)
@@ -91,6 +93,7 @@ class FlopCount:
                 depth=shown.count("."),
                 calls=self.calls_by_module.get(name),
                 moved_bytes=self.bytes_by_module.get(name),
+                fusable_bytes=self.fusable_bytes.get(name, 0),
             )
 
         rows = []
@@ -141,7 +144,7 @@ def count_calls(calls: Iterable[Call], live_bytes: Sequence[int]) -> FlopCount:
     flops, attention = Counter[tuple[str, ...]](), Counter[tuple[str, ...]]()
     by_operator, by_kind = Counter[str](), Counter[str]()
     uncounted, missing = Counter[str](), Counter[str]()
-    module_calls, moved, peaks = Counter[str](), Counter[str](), Counter[str]()
+    module_calls, moved, fusable, peaks = Counter[str](), Counter[str](), Counter[str](), Counter[str]()
     moved_by_operator: dict[int, int] = {}
     steps: list[Iterable[tuple[Step, int]]] = []
     for call in calls:
@@ -153,12 +156,14 @@ def count_calls(calls: Iterable[Call], live_bytes: Sequence[int]) -> FlopCount:
         if id(operator) not in moved_by_operator:
             moved_by_operator[id(operator)] = operator.moved_bytes
         moved[step.module] += repeats * moved_by_operator[id(operator)]
+        if not step.flops and kinds.kind_of(operator.name) in kinds.FUSABLE:
+            fusable[step.module] += repeats * moved_by_operator[id(operator)]
         peaks[step.module] = max(peaks[step.module], live_bytes[step.index])
         if step.attention_flops:
             attention[step.modules] += repeats * step.attention_flops
             by_kind[step.attention_kind] += repeats * step.attention_flops
         if step.flops:
-            flops[(*step.modules, step.module)] += repeats * step.flops
+            flops[(*step.modules, step.module, *_idle_owners(step, module_calls))] += repeats * step.flops
             by_operator[operator.name] += repeats * step.flops
         elif is_uncounted(step):
             uncounted[operator.name] += repeats
@@ -173,10 +178,17 @@ def count_calls(calls: Iterable[Call], live_bytes: Sequence[int]) -> FlopCount:
         missing=dict(+missing),
         calls_by_module=dict(module_calls),
         bytes_by_module=_with_ancestors({(name,): size for name, size in moved.items()}),
+        fusable_bytes=_with_ancestors({(name,): size for name, size in fusable.items()}),
         peak_by_module=peaks_with_ancestors(peaks.items()),
         attention_by_module=_with_ancestors(attention),
         attention_by_kind=dict(by_kind),
     )
+
+
+def _idle_owners(step: Step, module_calls: Mapping[str, int]) -> list[str]:
+    """Return the name that has the parameters of a step's module, if that module runs only under other names."""
+    owners = (step.call.owners_of(min(weights)) for weights in step.weights if len(weights) == 1)
+    return [names[0] for names in owners if step.module in names and names[0] not in module_calls]
 
 
 def flops_for_weights(calls: Iterable[Call]) -> dict[str, int]:

@@ -143,12 +143,12 @@ def test_every_requested_cell_has_the_same_value_in_every_format(tmp_path, seed)
     assert {row["significant"] for row in values} == {"", "True", "False"}
 
 
-def test_costs_stand_once_unless_they_differ_between_datasets(tmp_path):
+def test_times_that_0_7_0_took_on_each_dataset_get_a_column_each(tmp_path):
     write_folder(tmp_path, ["niqe@pyiqa"], 0)
     boards = paper_table.paper_tables(rows.load(tmp_path / "results", tmp_path / "methods"), order=list(TITLES))
     scores, costs = paper_table.printed_tables(boards)
     assert {column.name for column in scores.columns} == {"NIQE"}
-    assert [[cell.text for cell in line.cells] for line in costs.lines][1] == ["0.00700", "1.50"]
+    assert [[cell.text for cell in line.cells] for line in costs.lines][1][0] == "0.00700"
     slower = board_rows.of_values("one", [0.5] * 3, dataset="videolq", measure="niqe@pyiqa")
     board_rows.scores(tmp_path, "one-videolq.csv", slower, fingerprint={"bench": {"seconds": 9.0}})
     boards = paper_table.paper_tables(rows.load(tmp_path / "results", tmp_path / "methods"), order=list(TITLES))

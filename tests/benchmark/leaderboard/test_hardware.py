@@ -32,4 +32,4 @@ def test_the_table_shows_only_the_times_of_the_most_common_machine(other, busy, 
     shown = {line.method: line.cells[time].text + line.cells[time].sign for line in table.lines}
     assert shown == {"one": "", "two": f"2.00{mark}", "three": f"3.00{mark}"}
     assert "A100" in table.columns[time].note
-    assert [remark.partition(":")[0] for remark in table.remarks] == ["One"]
+    assert [text.partition(":")[0] for text in table.caveats if "No runtime" in text] == ["One"]

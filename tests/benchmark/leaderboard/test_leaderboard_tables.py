@@ -344,7 +344,7 @@ def test_every_cell_without_a_value_says_why(tmp_path: Path) -> None:
     assert re.search("Two: LPIPS .*crashed", page)
 
 
-def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_path: Path) -> None:
+def test_each_main_table_with_times_has_its_plot_and_names_its_clip(tmp_path: Path) -> None:
     for method, psnr in {"one": 30.0, "two": 31.0}.items():
         board_rows.card(tmp_path, method)
         for dataset, clip in {"reds4-bi": "011", "videolq": "000", "spmcs": "car05"}.items():
@@ -359,7 +359,7 @@ def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_p
         ("Video", ["quality-time-2"]),
     ]
     notes = leaderboard.markdown(loaded, "benchmark/leaderboard/templates/leaderboard-notes.md.j2")
-    assert "another run" in notes and notes.count("80x48 input frame") == 1
+    assert notes.count("10 input frames of 80x48") == 1
 
 
 @pytest.mark.slow

@@ -11,12 +11,10 @@ from messages import assert_mentions
 
 from oasis.benchmark.leaderboard import datasets, figures, paper_table, rows, site, table_csv, terminal, writing
 from oasis.benchmark.leaderboard.scored_dataset import DEMONSTRATION_WEIGHTS
-from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.core.pages.escaping import LATEX_CHARACTERS, escape_latex
 from oasis.core.pages.html import file_name
 from oasis.model.configs import LEGACY_MODELS, TRAINED
 from oasis.model.loading import packaged_routing
-from oasis.model.tiling import Tiling
 
 TINY = DEMONSTRATION_WEIGHTS[0] + "0" * 56
 
@@ -109,20 +107,6 @@ def test_a_caption_says_what_is_wrong_with_each_marked_method(tmp_path):
     assert doubts.keys() == {"Drifting", "Shifted", "Broken"}
     for title, words in {"Drifting": "drifts", "Shifted": "shifts corrected", "Broken": "ranked score"}.items():
         assert_mentions(doubts[title], words)
-
-
-@pytest.mark.parametrize(
-    ("tile", "is_split"), [((17, 32, 64), True), ((17, 48, 32), True), ((5, 48, 64), True), ((17, 48, 64), False)]
-)
-def test_a_caption_says_on_which_frames_each_cost_was_taken(tmp_path, tile, is_split):
-    for method, tiling in {"whole": None, "tiled": Tiling.of(*tile)}.items():
-        stated = {"seconds": 1.0, "size": "64x48", "flops": 1e9, "peak_bytes": {"9x48x64": 2**20}}
-        add(tmp_path, method, [30.0], stated=stated | {"protocol": str(InferenceProtocol(tiling=tiling))})
-    text = caption(tmp_path)
-    assert "Runtime is per 64x48 input frame, including file I/O" in text and "9 frames of 64x48" in text
-    (table,) = paper_table.paper_tables(load(tmp_path))
-    assert {line.method: line.cells[-1].sign for line in table.lines} == {"whole": "", "tiled": "△" * is_split}
-    assert ("△ Memory for one tile" in text) == is_split
 
 
 @pytest.mark.parametrize("name", ["my clips", "my own-made clips 2", "clips-4b1d5feb"])

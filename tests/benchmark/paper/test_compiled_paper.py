@@ -41,7 +41,7 @@ EXPERIMENT = """
 version: 1
 data: data
 metrics: [psnr@rgb, sharpness]
-timing: false
+cost_size: 2x16x16
 methods:
   - {title: Bicubic, model: bicubic, cite: keys1981}
   - {title: Ours, model: little, routing: "heads/heads.csv:budget:ratio={BUDGET}"}
@@ -73,7 +73,13 @@ def folder(tmp_path_factory):
 
 def run(folder, names):
     methods = {name: partial(blended, share=NAMES.index(name) / len(NAMES)) for name in names}
-    options = {"metrics": "psnr@rgb,ssim@y,sharpness", "timing": False, "workers": 1, "device": "cpu", "version": "1"}
+    options = {
+        "metrics": "psnr@rgb,ssim@y,sharpness",
+        "cost_size": "2x16x16",
+        "workers": 1,
+        "device": "cpu",
+        "version": "1",
+    }
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
         return bench(methods, data=folder / "data", out=folder / "run", **options)

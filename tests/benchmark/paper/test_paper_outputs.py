@@ -9,11 +9,11 @@ import mini_models
 import numpy as np
 import pytest
 import torch.nn.functional as F
+from bench_methods import use_cost_size
 from PIL import Image
 from torch import nn
 
 from oasis import bench
-from oasis.benchmark.costs import timing
 from oasis.benchmark.experiment.record import ClipFile, RecordedClip
 from oasis.benchmark.leaderboard import figures, paper_table
 from oasis.benchmark.leaderboard.reported_rows import read_reported
@@ -68,8 +68,7 @@ def result(tmp_path_factory):
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
-        patch.setattr(timing, "SIZE", TIMED)
-        patch.setattr(timing, "TURNS", 1)
+        use_cost_size(patch, "x".join(map(str, TIMED)))
         patch.setattr(figures, "write_plots", lambda *_: [])
         yield bench(
             {"plain": nearest, "net": Net()}, data="clips", metrics="psnr", reported="reported.csv", device="cpu"
@@ -93,8 +92,8 @@ def test_every_method_has_its_costs_in_the_order_that_was_given(result):
     pages = [(result.out / name).read_text() for name in ("table.md", "table.tex", "leaderboard.md", "index.html")]
     pages[2] += (result.out / "leaderboard-notes.md").read_text()
     for text in (str(result), *pages):
-        assert "94.9" in text and "8 frames of 320x180" in " ".join(text.split())
-    assert WARM and 0 < cells["net"]["time"].value < 3 / timing.CLIP_PIECE
+        assert "94.9" in text and "8 input frames of 320x180" in " ".join(text.split())
+    assert WARM and 0 < cells["net"]["time"].value < 3 / 8
     plotted = figures.quality_and_time(result.rows).set_index("method")["p50"].to_dict()
     assert plotted == {name: cells[name]["time"].value for name in ("plain", "net")}
     assert [path.name for path in result.figures] == [f"{name}.pdf" for name in FIGURES]

@@ -68,7 +68,6 @@ def test_bfloat16_is_suggested_only_where_it_is_native(command: str, label: str,
 
 @pytest.mark.slow
 def test_a_reduced_folder_works_in_every_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     original = loader.load("net.py:Net", weights="net.pth")
     save_reduced(Path("fast"), original, original.model, [], {})
     for folder, frames in (

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
+from bench_methods import use_cost_size
 from messages import assert_mentions, logged
 from torch import Tensor, nn
 
@@ -304,7 +305,7 @@ def test_a_network_of_one_clip_length_still_runs() -> None:
 def test_the_benchmark_warns_and_does_not_restart(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, undrawn: None
 ) -> None:
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 16, 16))
+    use_cost_size(monkeypatch, "2x16x16")
     lq = still(40, 32, 32)
     for folder, frames in (("lq", lq), ("gt", enlarge(lq.float()).round().byte())):
         (tmp_path / "data" / folder).mkdir(parents=True)

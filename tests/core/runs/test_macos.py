@@ -66,6 +66,7 @@ def test_only_the_modules_with_a_fallback_use_such_calls():
         "core/observer/file_attributes.py",  # only beside Landlock
         "core/runs/allocator.py",
         "core/runs/limits.py",
+        "core/runs/timing/load.py",
         "core/runs/timing/machine.py",
         "score/devices.py",
         "train/shards.py",

@@ -7,8 +7,9 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis.core.runs.precision import exact_float32, tf32_enabled
+from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.timing.rounds import measure
+from oasis.profiling.tf32 import tf32_operators
 from oasis.score.metrics.meter import exact_inference
 
 backends: Any = torch.backends
@@ -42,25 +43,25 @@ def settings() -> list[Any]:
 def test_tf32_is_off_inside_and_restored_after(policy: Callable[[], Any], apply: Callable[[], None]) -> None:
     apply()
     before = settings()
-    assert tf32_enabled()
+    assert before[:4] != ["ieee"] * 4
     with pytest.raises(KeyError), policy():
         assert settings() == ["ieee"] * 4 + [False, "highest"]
         raise KeyError
     assert settings() == before
 
 
-def test_timings_run_without_tf32_and_record_it() -> None:
+def test_a_method_is_timed_under_the_setting_that_it_finds_and_a_comparison_without_tf32() -> None:
     states = []
 
     def upscale(frames: torch.Tensor) -> torch.Tensor:
-        states.append(tf32_enabled())
+        states.append(tf32_operators())
         return F.interpolate(frames, scale_factor=2)
 
     latency = oasis.profile_model(upscale, (1, 8, 8), time=True, rounds=1, device="cpu").latency
-    assert latency is not None and latency.tf32 is False and states[-1] is False
+    assert latency is not None and latency.tf32 is False and states[-1] == "convolutions"  # a CPU has no TF32
     states.clear()
     measure({"upscale": lambda: upscale(torch.zeros(1, 3, 2, 2))}, 1)
-    assert states == [False, False] and tf32_enabled()
+    assert states == ["", ""] and tf32_operators()
 
 
 @pytest.mark.gpu

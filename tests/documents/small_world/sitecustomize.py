@@ -171,14 +171,15 @@ def small_trial_of_bfloat16(precision: Any) -> None:
     change(precision, TRIAL_SIZE=(3, 32, 32))
 
 
-@shrinks("oasis.benchmark.costs.timing")
-def short_timed_clip(speeds: Any) -> None:
-    change(speeds, SIZE=(2, 24, 32), TURNS=1, LENGTHS=(1, 2), FRAME=(4, 6))
+@shrinks("oasis.benchmark.costs.jobs")
+def small_cost_clip(jobs: Any) -> None:
+    clip = jobs.CostClip
+    change(jobs, CostClip=lambda source, size: clip(source, "2x24x32"))
 
 
-@shrinks("oasis.benchmark.costs.counting")
-def small_traced_clip(counting: Any) -> None:
-    change(counting, SMALL=(5, 16, 24))
+@shrinks("oasis.benchmark.costs.head_study")
+def small_study_of_heads(study: Any) -> None:
+    change(study, SMALL=(5, 16, 24), LENGTHS=(1, 2), FRAME=(4, 6))
 
 
 @shrinks("oasis.benchmark.costs.routing_fidelity")

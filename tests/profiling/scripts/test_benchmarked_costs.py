@@ -49,7 +49,7 @@ for clip in sorted({path.parent for path in source.rglob("*.png")}):
     for path, frame in zip(paths, model(cleaner(lq)).byte().movedim(1, 3).numpy()):
         Image.fromarray(frame).resize((64, 48), Image.BICUBIC).save(target / clip.name / path.name)
 """
-BENCH = ["bench", "--data", "data", "--metrics", "psnr", "--workers", "1", "--out", "out"]
+BENCH = ["bench", "--data", "data", "--metrics", "psnr", "--workers", "1", "--out", "out", "--cost-size", "3x12x16"]
 MANY = ["--method", "many=infer.py {input_clips} {output}"]
 
 
@@ -88,38 +88,49 @@ def times():
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn", "warm_processes")
-def test_a_script_for_many_clips_is_warmed_up_and_another_is_marked_and_not_ranked():
+def test_a_script_is_warm_whether_it_takes_many_clips_or_one():
     assert main([*BENCH, *MANY, "--method", "single=infer.py {input} {output}"]) == 0
-    assert times() == {"many": (2, True), "single": (pytest.approx(2 + 4 * 600 / 7, abs=0.1), False)}
-    lines = [line for line in Path("out/table.md").read_text().splitlines() if line.startswith("|")]
-    assert ["¶" in line for line in lines[-2:]] == [False, True]
-    assert not list(Path("out/figures").glob("quality-time*"))
-    assert not list(Path("out").rglob("*.count.log"))
+    assert times() == {"many": (2, True), "single": (2, True)}
+
+
+STATES = {
+    "a cache": "if hasattr(self, 'last'): return self.last\n        self.last = x",
+    "one call": "assert self.first",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(2)
+@pytest.mark.usefixtures("undrawn", "warm_processes")
+@pytest.mark.parametrize("kind", STATES)
+def test_a_repeat_that_fails_or_does_other_work_gives_no_time(kind):
+    Path("infer.py").write_text(SCRIPT.replace("clock[0] += ", f"{STATES[kind]}\n        clock[0] += "))
+    assert main([*BENCH, "--clips", "1", "--method", "single=infer.py {input} {output}"]) == 0
+    (row,) = pd.read_csv("out/table.csv").to_dict("records")
+    assert pd.isna(row["model_seconds_per_frame"]) and row["flops_per_frame"] == 2 * 18 * 12 * 16
+    assert "never warm" in Path("out/table.md").read_text()
 
 
 @pytest.mark.slow
 @pytest.mark.exhaustive
 @pytest.mark.usefixtures("undrawn", "warm_processes")
-def test_stored_costs_are_measured_again_without_making_the_outputs_again(capsys, monkeypatch):
-    with monkeypatch.context() as earlier:
-        earlier.setattr("oasis.benchmark.methods.script_profiler.TIMING_VERSION", 1)
-        earlier.setattr("oasis.benchmark.methods.script_profiler.hash_of_counter", lambda: "earlier")
-        earlier.setattr("oasis.profiling.scripts.times.ScriptTimes.modules", 700)
-        assert main([*BENCH, "--clips", "1", *MANY]) == 0
-    assert times()["many"][0] > 200
-    capsys.readouterr()
+def test_other_parts_are_measured_again_without_making_the_outputs_again(capsys):
     for options, seconds in (([], 2), (["--exclude", "cleaner"], 1)):
+        capsys.readouterr()
         assert main([*BENCH, "--clips", "1", *MANY, *options]) == 0
         assert times() == {"many": (seconds, True)}
         assert f"parameters: {12 * seconds}" in Path("out/methods/many.yaml").read_text()
     assert "matched" not in capsys.readouterr().err
+    assert main([*BENCH, "--clips", "1", *MANY, "--exclude", "typo"]) == 2
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn", "warm_processes")
 def test_the_peak_of_a_script_is_that_of_its_module():
     methods = {name: ScriptSpec("infer.py {input} {output}", exclude=name) for name in ("model", "cleaner")}
-    result = oasis.bench(methods | {"module": NetOfScript()}, data="data/a", metrics="psnr", workers=1)
+    result = oasis.bench(
+        methods | {"module": NetOfScript()}, data="data/a", metrics="psnr", cost_size=(3, 12, 16), timing=False
+    )
     # A layer holds its input, 20 copies of it, a product and a sum. The second one also has the clip beside it.
     clip, weights = 4 * 3 * 3 * 12 * 16, 4 * 24
     peaks = {"model": 23 * clip + weights, **dict.fromkeys(["cleaner", "module"], 24 * clip + weights)}
@@ -141,18 +152,18 @@ GROWING_WORK = {
 @pytest.mark.sampled(3)
 @pytest.mark.usefixtures("undrawn", "warm_processes")
 @pytest.mark.parametrize("kind", GROWING_WORK)
-def test_flops_are_counted_at_the_size_of_the_table_or_left_out(kind, monkeypatch):
-    monkeypatch.setattr("oasis.benchmark.methods.script_shapes.CHEAP_FLOPS", 0)
+def test_flops_are_counted_at_the_cost_size_or_left_out(kind):
     code, flops = GROWING_WORK[kind]
     last = "    for path, frame in zip"
     added = f"    x, F, extra = lq, torch.nn.functional, Layer(3, 3, 1)\n    {code}\n"
     Path("infer.py").write_text(
         SCRIPT.replace("model(cleaner(lq))", "lq").replace(last, f"{added}    model(x)\n{last}")
     )
-    assert main([*BENCH, "--clips", "1", "--method", "mine=infer.py {input} {output}"]) == 0
+    options = "--clips", "1", "--cost-size", "2x180x320", "--no-timing"
+    assert main([*BENCH, *options, "--method", "mine=infer.py {input} {output}"]) == 0
     shown = pd.read_csv("out/table.csv")["flops_g"][0]
     if flops is None:
-        assert pd.isna(shown) and "fails on frames of 320x180" in Path("out/table.md").read_text()
+        assert pd.isna(shown) and "--cost-size 3x12x16" in Path("out/table.md").read_text()
     else:
         assert 1e9 * shown == pytest.approx(18 * PIXELS + flops, rel=5e-3)
 
@@ -212,7 +223,7 @@ WITHOUT_EFFECT = {
     "downloads",
     BenchRequest: "sets clips metrics fetch timing cache reported figures tables engine delete_outputs keep_versions "
     "sample budget seed model functions name workdir study_heads vary controls out work workers timeout "
-    "added_methods",
+    "added_methods cost_size",
 }
 """The options that change no pixel of an output. `model`, `vary` and `controls` only say which methods run."""
 

@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 from oasis.profiling.idle.spans import MAYBE_NEXT_CLIP
-from oasis.profiling.latency import _peak_allocation
+from oasis.profiling.latency import peak_allocation
 from oasis.profiling.scripts.cost_table import redundancy_of_trace, trace_script
 from oasis.profiling.scripts.jobs import Job
 from oasis.profiling.scripts.programs import CommandLine
@@ -171,7 +171,7 @@ def run_two_clips(lines):
     """Return the outputs of a script, and the peak of torch's allocator."""
     names = {"CLIPS": 2}
     with torch.no_grad():
-        peak = _peak_allocation(lambda: exec("\n".join(lines), names), torch.device("cpu"))
+        peak = peak_allocation(lambda: exec("\n".join(lines), names), torch.device("cpu"))
     return [output.tobytes() for output in names["outputs"]], peak
 
 

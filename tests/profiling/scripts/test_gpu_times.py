@@ -22,14 +22,12 @@ def timed(calls, *, uses_gpu=True):
     return Reports(entries, 0, now, np.array(rows, list(call_log.FIELDS.items())))
 
 
-@pytest.mark.parametrize(
-    ("uses_gpu", "large_clips", "seconds", "is_warm"),
-    [(True, [6], 7, False), (True, [6, 2], 5, True), (False, [6], 7, True)],
-)
-def test_on_a_gpu_a_clip_of_a_new_size_is_not_warm(uses_gpu, large_clips, seconds, is_warm):
-    calls = [("net", "small", 9), *(("net", "large", time) for time in large_clips), ("net", "small", 1)]
-    times = ScriptTimes.of(timed(calls, uses_gpu=uses_gpu), TimingPlan(calls={"net small": 1}), warmed_up=True)
-    assert (times.modules, times.is_warm) == (seconds, is_warm)
+def test_a_call_that_was_made_again_counts_once_as_the_median_and_without_the_peak_of_its_trials():
+    reports = timed([("net", "clip", seconds) for seconds in (9, 1, 2, 6)])
+    reports.calls["peak"] = 50, 7, 7, 7
+    times = ScriptTimes.of(reports, TimingPlan(calls={"net clip": 1}), warmed_up=True)
+    assert (times.modules, times.is_warm, times.peak, times.peak_bytes) == (2, True, 7, {"net": 7})
+    assert (times.low, times.high) == pytest.approx((1.4, 4.4))
 
 
 def test_memory_between_the_parts_counts_only_for_the_whole_model_and_that_of_loading_for_nothing():

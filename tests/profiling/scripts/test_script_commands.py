@@ -73,7 +73,7 @@ def test_flops_and_times_are_listed_by_part() -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn", "warm_processes")
-def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (
         main(["profile", "--patterns", "frame", "--rule", "uniform:pattern=frame", "--out", "heads", *command()]) == 0
     )
@@ -85,18 +85,16 @@ def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest
             runpy.run_path(SCRIPT)["main"](f"data/lq/{clip}", f"masked/{clip}", "cpu")
     bench = ["bench", "--data", "data", "--metrics", "psnr", "--workers", "1", "--device", "cpu", "--out", "out"]
     bench += ["--method", "masked=masked", "--method", f"routed={SCRIPT} {{input}} {{output}}"]
-    assert main([*bench, "--routing", "heads/routing.json"]) == 0
-    printed = capsys.readouterr()
-    assert printed.err.count("counting routed") == 1 and "4 more runs" in printed.out
+    assert main([*bench, "--routing", "heads/routing.json", "--cost-size", "3x12x16"]) == 0
     table = pd.read_csv("out/table.csv", index_col="method")
     assert table["value"]["routed"] == pytest.approx(table["value"]["masked"], abs=1e-3)
     assert 0 < table["model_seconds_per_frame"]["routed"] < table["file_to_file_seconds_per_frame"]["routed"]
     (scores,) = Path("out/results/measured").glob("routed-*.csv")
     stated = json.loads(pd.read_csv(scores)["fingerprint"].dropna().sum())["bench"]
     assert "profiled on the test clips a" in stated["warnings"][0]
-    pairs = 3 * 14_400 * 14_403 + 3 * 43_203  # at 320x180, a frame has 14,400 tokens, which see each other and the text
-    assert 3 * stated["flops"] == pytest.approx(4 * 16 * pairs + 150 * (sum(FLOPS.values()) - ATTENTION), rel=1e-3)
-    assert_mentions(printed.out, "control speed-up warm-up")
+    pairs = 3 * 48 * 51 + 3 * 147  # a frame has 48 tokens, which see each other and the text
+    flops = 4 * 16 * pairs + (sum(FLOPS.values()) - ATTENTION) / 2
+    assert 3 * table["flops_per_frame"]["routed"] == pytest.approx(flops, rel=2e-2)
     assert f"parameters: {PARAMETERS}" in Path("out/methods/routed.yaml").read_text()
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import board_of_parts
 import pytest
 import scripts
+from bench_methods import use_cost_size
 from messages import raises_about
 from mini_models import moving
 
@@ -22,6 +23,7 @@ from oasis.networks.reduced.recipe import add_key_frames, save_reduced
 def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(published, tmp_path, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("rlfn")))
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
+    use_cost_size(monkeypatch, "6x48x64")
     monkeypatch.chdir(tmp_path)
     Path("data/testsets/vid4").mkdir(parents=True)
     for path in ("data/011.mkv", "data/testsets/vid4/city.mkv"):
@@ -52,11 +54,8 @@ def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(publishe
     for table in tables:
         keys = [column.key for column in table.columns]
         cells = {line.method: dict(zip(keys, line.cells, strict=True)) for line in table.lines}
-        stated = stored.conditions[f"results/measured/rlfn-reduced-{table.name}.csv"]
-        empty = [(name, key) for name, row in cells.items() for key, cell in row.items() if not cell.value > 0]
-        assert empty == [("rlfn-reduced", "memory")]  # a trace does not show what key frames hold
-        assert cells["rlfn-reduced"]["time"].value == stated.seconds
-        assert cells["rlfn-reduced"]["flops"].value == pytest.approx(stated.computed * cells["rlfn"]["flops"].value)
+        assert all(cell.value > 0 for row in cells.values() for cell in row.values())
+        assert cells["rlfn-reduced"]["flops"].value < 0.6 * cells["rlfn"]["flops"].value
     assert stored.conditions["results/measured/rlfn-reduced-reds4-bi.csv"].computed < 0.6
 
 

@@ -18,6 +18,7 @@ import psutil
 import torch
 
 import oasis
+from oasis.core.runs.formatting import counted
 
 _CPU, _CPU_INFO = Path("/sys/devices/system/cpu"), Path("/proc/cpuinfo")
 _LOAD_SECONDS = 1.0
@@ -53,10 +54,10 @@ def machine_state(device: torch.device | str, load: Callable[[], Any] | None = N
     start = time.perf_counter()
     _keep_busy(device, load, lambda: time.perf_counter() - start > _LOAD_SECONDS)
     with ThreadPoolExecutor(1) as pool:
-        query = pool.submit(_query_nvidia_smi, device, "clocks.sm")
+        query = pool.submit(query_nvidia_smi, device, "clocks.sm")
         _keep_busy(device, load, query.done)
     clocks = query.result()
-    slowdowns = _query_nvidia_smi(device, ",".join(f"clocks_event_reasons_counters.{name}" for name in _SLOWDOWNS))
+    slowdowns = query_nvidia_smi(device, ",".join(f"clocks_event_reasons_counters.{name}" for name in _SLOWDOWNS))
     return MachineState(clocks_mhz=clocks[0] if clocks else None, slowdowns=int(sum(slowdowns)) if slowdowns else None)
 
 
@@ -81,6 +82,12 @@ def processor_name(device: torch.device | str) -> str:
     return match[1] if match else platform.machine()
 
 
+def describe_processor(device: torch.device | str) -> str:
+    """Name a GPU, or a CPU with the number of torch's threads."""
+    threads = f" ({counted(torch.get_num_threads(), 'thread')})" if torch.device(device).type == "cpu" else ""
+    return processor_name(device) + threads
+
+
 def machine_record(
     device: torch.device | str,
     before: MachineState,
@@ -96,7 +103,7 @@ def machine_record(
         "cores": os.cpu_count(),
         "threads": torch.get_num_threads(),
         "memory_gib": round(memory / 2**30, 1),
-        "tf32": False,  # every timing loop runs under `exact_float32`
+        "tf32": False,  # `rounds.measure` turns it off
         "torch": torch.__version__,
         "python": platform.python_version(),
         "oasis": oasis.__version__,
@@ -108,7 +115,7 @@ def machine_record(
     }
 
 
-def _query_nvidia_smi(device: torch.device | str, fields: str) -> list[float]:
+def query_nvidia_smi(device: torch.device | str, fields: str) -> list[float]:
     """Return numbers from nvidia-smi; none if it is missing or does not know one of the fields."""
     uuid = torch.cuda.get_device_properties(device).uuid
     command = ["nvidia-smi", "-i", f"GPU-{uuid}", f"--query-gpu={fields}", "--format=csv,noheader,nounits"]

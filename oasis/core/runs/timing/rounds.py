@@ -1,5 +1,6 @@
 """Time functions in interleaved rounds, because the speed of a shared machine changes from minute to minute."""
 
+import contextlib
 import itertools
 import math
 import statistics
@@ -131,7 +132,6 @@ def in_rounds(
     return results
 
 
-@exact_float32()
 def measure(
     functions: Mapping[str, Callable[[], Any]],
     rounds: int | StoppingRule,
@@ -139,15 +139,17 @@ def measure(
     device: torch.device | str = "cpu",
     warm_up: int = 1,
     clock: Clock | None = None,
+    is_exact: bool = True,
 ) -> dict[str, Measurement]:
     """Call every function once per round, and return the measurements by name.
 
     `ratio` refers to the first function. `warm_up` rounds are run first and not counted. `clock`: by default the
-    CPU's or, on CUDA, that of events on the current stream. TF32 is off, so that a timing in float32 is one.
+    CPU's or, on CUDA, that of events on the current stream. TF32 is off if it `is_exact`, and otherwise as it is.
     """
     calls = {name: partial(clock or device_clock(device), function) for name, function in functions.items()}
     total = rounds if isinstance(rounds, int) else None
-    with tqdm(total=total, desc="timing", unit="round", disable=None, leave=False) as bar:
+    precision = exact_float32() if is_exact else contextlib.nullcontext()
+    with precision, tqdm(total=total, desc="timing", unit="round", disable=None, leave=False) as bar:
 
         def after_round(seconds: Seconds) -> Stopped | None:
             bar.update()

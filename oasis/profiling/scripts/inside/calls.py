@@ -27,7 +27,7 @@ from ....errors import UserError
 from ...compiling import keep_from_compiler
 from ..part_names import PartChoice
 from .parts import ModulePlace, PartFinder
-from .reporting import Settings, report
+from .reporting import Settings, read_input, report
 from .spans import Call, Kind, Meter, Span, current_caller, signature_of
 
 _METADATA = frozenset(
@@ -63,6 +63,7 @@ class OutermostCalls:
         self.thread = _ThreadState()
         self._settings = settings
         self._choice = PartChoice(**settings["parts"])
+        self._repeats = frozenset(read_input(settings, "repeats") if settings.get("rounds") else ())
         self._apart: Any = WeakIdKeyDictionary()
         self._functions: Any = _Functions(self) if SEES_OPERATORS else None
 
@@ -162,21 +163,37 @@ class OutermostCalls:
                 return call()
             span = Span(kind, name, caller, signature_of((args, kwargs)), args=args, is_nested=is_nested)
             if kind != "compiled" or self._settings["compiles"]:
-                return self.meter(span, call)
-        with self.meter.uncompiled(span):
-            return call()
+                return self._repeated(span, functools.partial(self.meter, span, call), (args, kwargs))
+
+        def uncompiled() -> Any:
+            with self.meter.uncompiled(span):
+                return call()
+
+        return self._repeated(span, uncompiled, (args, kwargs))
+
+    def _repeated(self, span: Span | None, call: Call, arguments: Any) -> Any:
+        """Make a call, and more of them if the job repeats it. Each finds its lists and dicts as the first did."""
+        if self._repeats and span and not (span.is_nested or self.meter.graph) and span.group in self._repeats:
+            given = [value for value in (*arguments[0], *arguments[1].values()) if type(value) in (list, dict)]
+            contents = [value.copy() for value in given]
+            for _ in range(self._settings["rounds"]):
+                call()
+                for value, content in zip(given, contents):
+                    value.clear()
+                    (value.update if type(value) is dict else value.extend)(content)
+        return call()
 
     def _run_module(self, module: nn.Module, call: Call, arguments: Any) -> Any:
         is_nested = self.thread.is_inside
         with self.inside():
-            location = self.parts.location_of(module)
+            location, span = self.parts.location_of(module), None
             if self.meter.is_active and (caller := current_caller(location.name)) is not None:
                 self.thread.apart = frozenset() if is_nested else self._apart_from(module, location)
-                span = Span("module", location.name, caller, signature_of(arguments), module, location)
-                call = functools.partial(self.meter, span._replace(is_nested=is_nested), call)
+                span = Span("module", location.name, caller, signature_of(arguments), module, location, (), is_nested)
+                call = functools.partial(self.meter, span, call)
             for handler in () if is_nested else reversed(self.handlers):
                 call = functools.partial(handler, location, module, call)
-            return call()
+            return self._repeated(span, call, arguments)
 
     def _apart_from(self, module: nn.Module, location: ModulePlace) -> frozenset[int]:
         """Return the submodules that are left out, unless the whole module is."""

@@ -29,7 +29,7 @@ class KindMeter(Meter):
         if span.is_nested and span.kind == "module":
             with self.untimed():
                 return call()
-        group = f"{span.callee} {span.signature}"
+        group = span.group
         if self.graph is not None or span.is_nested or group not in self._samples:
             return call()
         label, numbers = self._samples[group]

@@ -54,6 +54,11 @@ class Span(NamedTuple):
         """Names what is called, from whichever caller. A torch function is another callee on each line."""
         return f"{self.name} in {self.caller.line}" if self.kind == "function" else self.name
 
+    @property
+    def group(self) -> str:
+        """Names the calls of one callee with the same shapes."""
+        return f"{self.callee} {self.signature}"
+
     def description(self) -> dict[str, Any]:
         """Return the fields that every job reports."""
         fields = {"caller": self.caller.key, "callee": self.callee, "signature": self.signature, "span": self.kind}

@@ -10,6 +10,7 @@ from typing import Any
 import torch
 
 from ...compiling import compilations
+from ...tf32 import tf32_operators
 from .peaks import PeakMemory
 from .reporting import CallLog, Settings, report
 from .spans import Call, Meter, Span
@@ -50,7 +51,7 @@ class PartTimer(Meter):
         end = self._now()
         if self._find_gpus():
             end = self._now()
-        entry = {**span.description(), "uses_gpu": bool(self._gpus)}
+        entry = {**span.description(), "uses_gpu": bool(self._gpus), "tf32": tf32_operators() if self._gpus else ""}
         has_compiled = compilations() + self.captures != compiled
         self._log.add(entry, start, end, self._thread.untimed - untimed, self._peaks.take(), has_compiled, peak_before)
         return result

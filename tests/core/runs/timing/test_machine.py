@@ -31,5 +31,5 @@ def test_the_clocks_of_a_gpu_are_read_under_load(monkeypatch: pytest.MonkeyPatch
         working.clear()
         return [1980.0 if working.wait(timeout=2) else 210.0]
 
-    monkeypatch.setattr(machine, "_query_nvidia_smi", query)
+    monkeypatch.setattr(machine, "query_nvidia_smi", query)
     assert machine.machine_state("cuda", working.set).clocks_mhz == 1980.0
