@@ -8,6 +8,7 @@ from typing import Any
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.verdict import Forecast
 from oasis.profiling.idle.work import find_work
+from oasis.profiling.kinds import FUSABLE
 from oasis.profiling.scripts.cost_table import estimate_trace
 from oasis.profiling.table import CostTable
 from oasis.profiling.trace.file import SUFFIX, load_trace, reading
@@ -123,6 +124,7 @@ def figures_of(table: CostTable, repeats: int = 1) -> dict[str, Any]:
         "fits": table.cards[0].fits,
         "estimated_seconds": sum(by_kind.values()),
         "estimated_routable": routable,
+        "estimated_fusable": sum(by_kind[kind] for kind in FUSABLE),
         "estimated_transfers": sum(row.estimated_seconds or 0 for row in table.beside_the_model),
         **{f"estimated_{name}": time for name, time in (by_stage | by_kind).items()},
     }
