@@ -1,6 +1,7 @@
 """Convert decoded frames to RGB: matrices, ranges, bit depths and transparency."""
 
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 from av.video.format import VideoFormat
@@ -112,7 +113,7 @@ def _in_readable_format(frame: VideoFrame) -> VideoFrame:
     pixels = frame.format
     bits = frame.format.components[0].bits
     if bits < 8 and not pixels.name.startswith("bayer"):  # 1-bit, or 5 and 6 bits per colour
-        return frame.reformat(format="rgb24" if pixels.is_rgb else "gray")
+        return reformat(frame, format="rgb24" if pixels.is_rgb else "gray")
     packed = pixels.is_rgb and bits > 8 and not pixels.name.startswith(("gbr", "rgb48", "rgba64"))
     if not 8 <= bits <= 16 or packed or pixels.name.startswith("xyz"):
         raise UserError(
@@ -139,19 +140,24 @@ def _is_grey_format(pixels: VideoFormat) -> bool:
     return not pixels.has_palette and sum(not component.is_alpha for component in pixels.components) == 1
 
 
+def reformat(frame: VideoFrame, **options: Any) -> VideoFrame:
+    """Call `frame.reformat` in this thread. PyAV keeps its scaler, whose threads a forked process would wait for."""
+    return frame.reformat(**options, threads=1)
+
+
 def convert_pixel_format(frame: VideoFrame, colour: Colour, target: str) -> VideoFrame:
     """Convert a frame to another pixel format; `colour` describes the non-RGB side of the conversion."""
     if colour.matrix is None:
-        return frame.reformat(format=target)
+        return reformat(frame, format=target)
     range_ = ColorRange.JPEG if colour.full_range else ColorRange.MPEG
-    return frame.reformat(
+    return reformat(
+        frame,
         format=target,
         src_colorspace=colour.matrix,
         dst_colorspace=colour.matrix,
         src_color_range=ColorRange.JPEG if frame.format.is_rgb else range_,
         dst_color_range=ColorRange.JPEG if target.startswith("rgb") else range_,
         interpolation=SCALER,
-        threads=1,  # FFmpeg's thread pool would hang a forked process, and costs more CPU time
     )
 
 

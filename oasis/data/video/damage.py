@@ -14,6 +14,8 @@ import av
 from av.container import InputContainer
 from av.video.stream import VideoStream
 
+from oasis.data.video.colour import reformat
+
 _HEADER, _SEGMENT = 0x1A45DFA3, 0x18538067
 # Elements of a segment: seek head, info, tracks, tags, cluster, cues, chapters, attachments, void and CRC-32 (RFC 9559,
 # section 5; RFC 8794, section 11.3).
@@ -107,7 +109,7 @@ def _is_whole_hevc_frame(packet: bytes, parameters: bytes | None) -> bool:
             frames = [*decoder.decode(av.Packet(packet + following)), *decoder.decode(None)]
         except av.FFmpegError:
             return False
-        decoded.append([frame.to_ndarray(format="gray").tobytes() for frame in frames])
+        decoded.append([reformat(frame, format="gray").to_ndarray().tobytes() for frame in frames])
     return decoded[0] == decoded[1] != []
 
 

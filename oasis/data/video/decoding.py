@@ -14,7 +14,7 @@ from av.video.frame import VideoFrame
 from av.video.stream import VideoStream
 
 from oasis.data.video import containers, damage
-from oasis.data.video.colour import TRANSPARENCY_MESSAGE
+from oasis.data.video.colour import TRANSPARENCY_MESSAGE, reformat
 from oasis.data.video.filters import FrameShaper
 from oasis.data.video.tallies import DamageTrail, FrameTally
 from oasis.errors import UserError
@@ -72,7 +72,8 @@ def _prepare_decoder(
         decoder.thread_count = 1
     chroma = containers.chroma_location(container, video)
     checks = CHECKS[decoder.name] if log is None else {}
-    decoder.options = {"chroma_sample_location": chroma} | checks
+    # dav1d has frame threads of its own, with which an error would be reported for a later frame.
+    decoder.options = {"chroma_sample_location": chroma, "max_frame_delay": "1"} | checks
     if decoder.name in _PNG_CODECS and decoder.extradata:
         decoder.extradata = hide_png_profile(decoder.extradata)
     return FrameShaper(path, _crop_options(container, video), None if decoder.format is None else chroma, log)
@@ -142,7 +143,7 @@ def _check_opaque_animation(path: Path, container: InputContainer, video: VideoS
     if numbers:
         with containers.open_file(path) as again:
             for number, opacity in enumerate(again.decode(again.streams[numbers[0]])):
-                if isinstance(opacity, VideoFrame) and _is_partly_transparent(opacity.reformat(format="gray")):
+                if isinstance(opacity, VideoFrame) and _is_partly_transparent(reformat(opacity, format="gray")):
                     raise UserError(f"{path}: frame {number}: {TRANSPARENCY_MESSAGE}")
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from av.filter import Graph
 from av.video.frame import VideoFrame
 
-from oasis.data.video.colour import SCALER
+from oasis.data.video.colour import SCALER, reformat
 from oasis.errors import UserError
 
 
@@ -67,4 +67,5 @@ class FrameShaper:
                 "joins two clips; re-encode it with ffmpeg -i IN OUT.mkv"
             )
         self.log(f"some frames are {now}; they are converted to the format of the first frame")
-        return frame.reformat(*self._first_shape, interpolation=SCALER)
+        width, height, pixel_format = self._first_shape
+        return reformat(frame, width=width, height=height, format=pixel_format, interpolation=SCALER)

@@ -10,12 +10,14 @@ from av.format import ContainerFormat
 from av.video.frame import VideoFrame
 
 from oasis.core import files
+from oasis.core.runs.threads import map_ahead
 from oasis.data.video import containers, stills
 from oasis.data.video.entries import visible_entries
 from oasis.data.video.numbering import FrameSequence, order_images
 from oasis.errors import UserError
 
 _IMAGE_SUFFIXES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif", "jpe", "webp"}
+_HASHING_THREADS = 8
 
 
 def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[str], list[int]]:
@@ -76,15 +78,24 @@ def images_of_clip(clip: Path) -> list[Path]:
     return [clip] if stills.is_still_image(clip) else []
 
 
-def decode_images(images: Iterable[Path], log: Callable[[str], Any] = lambda text: None) -> Iterator[VideoFrame]:
-    """Yield the frame of every image; ValueError names one that is damaged, or of another size."""
+def decode_images(
+    images: Iterable[Path], log: Callable[[str], Any] = lambda text: None, threads: int = 1
+) -> Iterator[VideoFrame]:
+    """Yield the frame of every image, of which `threads` are decoded at a time.
+
+    Raises:
+        UserError: If an image is damaged, or of another size.
+    """
     codecs: dict[bytes, str] = {}  # keyed by magic bytes, since suffixes can be wrong
-    size = None
-    for image in images:
+
+    def decode(image: Path) -> tuple[Path, VideoFrame]:
         start = containers.read_first_bytes(image)[:4]
         if start not in codecs:
             codecs[start] = stills.image_codec(image)
-        frame = stills.decode_image(image, codecs[start], log)
+        return image, stills.decode_image(image, codecs[start], log)
+
+    size = None
+    for image, frame in map_ahead(decode, images, threads):
         size = size or (frame.width, frame.height)
         if (frame.width, frame.height) != size:
             raise UserError(
@@ -99,4 +110,5 @@ def hash_clip_files(path: Path, size: int | None = None) -> str:
     if not path.is_dir():
         return files.sha256(path, size)
     frames = find_frame_sequence(path).frames.values()
-    return files.sha256_of_text("".join(f"{frame.name} {files.sha256(frame)}\n" for frame in frames))
+    lines = map_ahead(lambda frame: f"{frame.name} {files.sha256(frame)}\n", frames, _HASHING_THREADS)
+    return files.sha256_of_text("".join(lines))

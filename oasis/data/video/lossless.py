@@ -11,7 +11,7 @@ from av.video.frame import VideoFrame
 
 from oasis.core import files
 from oasis.data.video import containers, ffmpeg
-from oasis.data.video.colour import colour_of_frame, convert_pixel_format, rgb_frame
+from oasis.data.video.colour import colour_of_frame, convert_pixel_format, reformat, rgb_frame
 from oasis.data.video.filters import apply_ffmpeg_filters
 from oasis.data.video.source import chroma_location_of_clip
 from oasis.data.video.upright import Pixels, upright_pixels
@@ -65,7 +65,7 @@ def _in_stored_format(frame: VideoFrame, chroma: str) -> VideoFrame | None:
 
 def _ffv1_frame(pixels: Pixels) -> VideoFrame:
     """Return pixels as a frame in RGB, in a format that FFV1 has."""
-    return rgb_frame(pixels).reformat(format="gbrp16le" if pixels.dtype == np.uint16 else "bgr0")
+    return reformat(rgb_frame(pixels), format="gbrp16le" if pixels.dtype == np.uint16 else "bgr0")
 
 
 def _with_pixels(frame: VideoFrame, pixels: Pixels, chroma: str) -> VideoFrame:

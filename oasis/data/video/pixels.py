@@ -3,12 +3,13 @@
 import functools
 from typing import Any
 
-import av
 import numpy as np
 from einops import rearrange
 from jaxtyping import Float, Float32, UInt, UInt8, UInt16
 from numpy import ndarray
 from numpy.typing import NDArray
+
+from oasis.data.video.colour import reformat, rgb_frame
 
 MAX_BLANK_DEVIATION = 2.0
 """The largest standard deviation of a blank frame, in 8-bit levels."""
@@ -33,8 +34,7 @@ def rgb_to_grey(rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w"]:
 
 def through_yuv444(rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
     """Return a frame after a round trip through 8-bit YUV 4:4:4, with ffmpeg's default conversion."""
-    stored = av.VideoFrame.from_ndarray(np.ascontiguousarray(rgb), "rgb24").reformat(format="yuv444p")
-    return stored.reformat(format="rgb24").to_ndarray()
+    return reformat(reformat(rgb_frame(rgb), format="yuv444p"), format="rgb24").to_ndarray()
 
 
 def shrink_by_area(image: NDArray[Any], height: int, width: int) -> Float[ndarray, "height width *c"]:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import av
 from av.video.frame import VideoFrame
 
+from oasis.core.runs.threads import map_ahead
 from oasis.data.video import containers, decoding, folders, stills, timestamps
 from oasis.data.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
 from oasis.data.video.containers import OpenVideo
@@ -123,13 +124,19 @@ def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = Non
 
 
 def frame_arrays(
-    path: Path | str, *, untagged: int | None = None, keep_depth: bool = False, mask: Sequence[bool] | None = None
+    path: Path | str,
+    *,
+    untagged: int | None = None,
+    keep_depth: bool = False,
+    mask: Sequence[bool] | None = None,
+    threads: int = 1,
 ) -> Iterator[Pixels]:
     """Yield the frames of a clip, RGB 0..255, in bounded memory.
 
     `untagged` is the colour matrix, a code of H.273, for frames that do not name one; by default it depends on their
     height. With `keep_depth`, frames of more than 8 bits are not rounded, but scaled to 0..65535. `mask`
-    selects frames, and spares the decoding of other images and of the rest of a video.
+    selects frames, and spares the decoding of other images and of the rest of a video. So many `threads` decode
+    images, or convert the frames of a video to RGB.
 
     Videos are rotated as players do. Raises FileNotFoundError if `path` is missing, and UserError if it is not a video,
     is truncated or damaged, has no frames or transparent ones, or is an image with a rotation flag (programs disagree
@@ -138,19 +145,22 @@ def frame_arrays(
     undetectable: H.264 has no checksums, and a raw .264 file cut between two frames looks complete.
     """
     path = Path(path)
+
+    def to_rgb(numbered: tuple[int, VideoFrame]) -> Pixels:
+        number, frame = numbered
+        if images and containers.display_directions(frame) != containers.UPRIGHT:
+            raise UserError(f"{path}: the image has a rotation or mirroring flag; apply it and save the frames upright")
+        if untagged is not None and frame.colorspace in UNSPECIFIED_MATRICES:
+            frame.colorspace = untagged
+        return upright_pixels(path, number, frame, None if keep_depth else 255)
+
     with _open_clip(path) as (images, opened):
         chosen = images if mask is None else list(itertools.compress(images, mask))
-        frames: Iterator[tuple[int, VideoFrame]] = enumerate(turned_alike(path, _decode_clip(path, chosen, opened)))
+        decoded = turned_alike(path, _decode_clip(path, chosen, opened, threads=threads))
+        frames: Iterator[tuple[int, VideoFrame]] = enumerate(decoded)
         if mask is not None and not images:
             frames = itertools.islice(itertools.compress(frames, mask), sum(mask))
-        for number, frame in frames:
-            if images and containers.display_directions(frame) != containers.UPRIGHT:
-                raise UserError(
-                    f"{path}: the image has a rotation or mirroring flag; apply it and save the frames upright"
-                )
-            if untagged is not None and frame.colorspace in UNSPECIFIED_MATRICES:
-                frame.colorspace = untagged
-            yield upright_pixels(path, number, frame, None if keep_depth else 255)
+        yield from map_ahead(to_rgb, frames, threads)
 
 
 def has_high_bit_depth(path: Path) -> bool:
@@ -320,10 +330,11 @@ def _decode_clip(
     opened: OpenVideo | None,
     log: Callable[[str], Any] | None = None,
     broken: set[int] | None = None,
+    threads: int = 1,
 ) -> Iterator[VideoFrame]:
     if opened:
         return decoding.decode_frames(path, *opened, log, broken)
-    return folders.decode_images(images, log or (lambda text: None))
+    return folders.decode_images(images, log or (lambda text: None), threads)
 
 
 def _info_from_first_frame(

@@ -95,16 +95,18 @@ def _has_jpeg_end(jpeg: bytes) -> bool:
     return marker is not None
 
 
+def _ignoring_pillows_complaints() -> contextlib.suppress:
+    # The filter stays, because `catch_warnings` is not safe while other threads decode.
+    warnings.filterwarnings("ignore", module=r"PIL\.")
+    return contextlib.suppress(*_IMAGE_ERRORS)
+
+
 def _read_tiff(path: Path, content: bytes, log: Callable[[str], Any]) -> VideoFrame | None:
     """Return the first page of a TIFF, read by Pillow; None if FFmpeg reads it better: 16 bits in strips."""
     pixels = None
     pages = 1
     deep = False
-    with (
-        contextlib.suppress(*_IMAGE_ERRORS),
-        warnings.catch_warnings(action="ignore"),
-        Image.open(io.BytesIO(content)) as opened,
-    ):
+    with _ignoring_pillows_complaints(), Image.open(io.BytesIO(content)) as opened:
         assert isinstance(opened, TiffImageFile)
         # Camera raw files start with a preview, which Canon and Phase One do not flag; Pillow cannot read the rest.
         while opened.tag_v2.get(ExifTags.Base.NewSubfileType, 0) & 1 or content[8:10] in (b"CR", b"II", b"MM"):
@@ -139,13 +141,16 @@ def _tiff_pixels(page: TiffImageFile, deep: bool) -> np.ndarray | None:
     return np.asarray(page.convert("RGBA" if page.mode[-1] == "A" else "RGB"))
 
 
-def read_image_tags(path: Path) -> dict[str, Any]:
-    """Return an image's metadata under Pillow's names, such as "icc_profile", "exif", "xmp" and "text"."""
-    with contextlib.suppress(*_IMAGE_ERRORS), warnings.catch_warnings(action="ignore"), path.open("rb") as file:
+def read_image_tags(path: Path, *, with_text: bool = False) -> dict[str, Any]:
+    """Return an image's metadata under Pillow's names, such as "icc_profile", "exif" and "xmp".
+
+    `with_text` adds "text" and all else that follows the pixels of a PNG, which takes as long as decoding it.
+    """
+    with _ignoring_pillows_complaints(), path.open("rb") as file:
         if heif.is_heif(start := file.read(12)):
             return heif.read_heif_metadata(start + file.read())
         with Image.open(file) as opened:
-            info: dict[Any, Any] = opened.info | {"text": getattr(opened, "text", {})}
+            info: dict[Any, Any] = opened.info | {"text": getattr(opened, "text", {}) if with_text else {}}
             if isinstance(opened, TiffImageFile):  # most of its tags are about the file
                 tags = opened.getexif()
                 exif = Image.Exif()
@@ -166,7 +171,7 @@ def read_pixel_aspect(path: Path) -> Fraction:
 
 def tags_as_png_chunks(path: Path, height: int = 0, width: int = 0) -> dict[str, bytes]:
     """Return Exif, XMP and texts of an image by name, as chunks for a PNG of this size."""
-    info = read_image_tags(path)
+    info = read_image_tags(path, with_text=True)
     texts = PngInfo()
     if info.get("xmp"):
         texts.add_itxt(_XMP, re.sub(rb"""(tiff:Orientation(?:=["']|>))\d""", rb"\g<1>1", info["xmp"]))

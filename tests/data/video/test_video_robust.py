@@ -1,3 +1,4 @@
+import multiprocessing
 import os
 import struct
 import weakref
@@ -10,7 +11,7 @@ import numpy as np
 import pytest
 import torch
 from av.stream import Disposition
-from made import GREY, encode
+from made import GREY, encode, noise
 from odd import ALPHA
 from PIL import Image
 
@@ -263,3 +264,26 @@ def test_a_network_that_overflows_makes_no_pixels(value):
     frames[1, 2, 3, 3] = value
     with pytest.raises(ValueError, match="NaN or infinity"):
         from_network(frames)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_process_reads_rgb_video_after_its_parent(tmp_path):
+    write_clip(path := tmp_path / "a.mkv", torch.zeros(2, 3, 256, 256, dtype=torch.uint8), 25)
+    read_clip(path)
+    child = multiprocessing.get_context("fork").Process(target=lambda: list(frame_arrays(path)))
+    child.start()
+    child.join(10)
+    child.kill()
+    assert child.exitcode == 0
+
+
+def test_damage_in_av1_is_reported_at_its_frame(tmp_path):
+    options = {"preset": "12", "svtav1-params": "pred-struct=1"}  # each packet is one frame
+    whole = encode(tmp_path / "a.mp4", noise(12, 64, 64), codec="libsvtav1", options=options)
+    with av.open(whole) as container:
+        packet = list(container.demux(video=0))[6]
+    content = bytearray(whole.read_bytes())
+    content[packet.pos : packet.pos + packet.size] = b"\xff" * packet.size
+    (tmp_path / "b.mp4").write_bytes(content)
+    with pytest.raises(ValueError, match="at frame 6"):
+        count_frames(tmp_path / "b.mp4")
