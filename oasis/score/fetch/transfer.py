@@ -4,6 +4,7 @@ import tempfile
 from pathlib import Path
 
 import requests
+from huggingface_hub.errors import HfHubHTTPError
 from requests.adapters import HTTPAdapter
 from tqdm import tqdm
 from urllib3 import Retry
@@ -42,12 +43,14 @@ def download(address: str, path: Path) -> None:
     except Exception as error:  # the Hub's client raises the errors of whichever HTTP library it is built on
         if isinstance(error, OSError) and error.errno:
             raise
-        raise Unreachable(f"{address} cannot be reached: {one_line(_first_cause(error), 200)}") from error
+        if refusal := next((cause for cause in _causes(error) if isinstance(cause, HfHubHTTPError)), None):
+            raise Unreachable(f"{address} was refused: {one_line(refusal, 500)}") from error
+        raise Unreachable(f"{address} cannot be reached: {one_line(_causes(error)[-1], 200)}") from error
 
 
-def _first_cause(error: BaseException) -> BaseException:
+def _causes(error: BaseException) -> list[BaseException]:
     earlier = error.__cause__ or error.__context__
-    return _first_cause(earlier) if earlier else error
+    return [error, *(_causes(earlier) if earlier else ())]
 
 
 def _download_from_hub(address: str, path: Path) -> None:

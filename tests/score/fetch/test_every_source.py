@@ -19,7 +19,7 @@ from oasis.data import weights
 from oasis.routing import densities
 from oasis.score import fetch, registry
 from oasis.score.fetch import transfer
-from oasis.score.metrics import flow, groups, perceptual
+from oasis.score.metrics import flow, groups, loading
 from oasis.score.metrics.meter import Setting
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
@@ -98,7 +98,7 @@ def use(name):
     elif users:
         meters, errors = groups.make_meters([users[0].name], Setting(clip="a", frames=32, height=224, width=224))
         assert meters and not errors, errors
-        perceptual.release_networks()
+        loading.release_networks()
     elif path.suffix == ".csv":
         assert densities.read(path).tolist() == [[[0.75, 0.25]]]
     else:

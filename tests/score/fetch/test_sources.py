@@ -432,6 +432,17 @@ def test_the_hub_is_where_its_variables_say_and_alone_gets_the_token(
     assert tokens["/mirror/toy.pth"] is None and tokens[ON_THE_HUB] == "Bearer hf_madeup"
 
 
+@pytest.mark.parametrize("status", [401, 403])
+def test_a_refusal_of_the_hub_is_not_called_a_lost_connection(
+    status: int, publish: Publish, server: Server, hub: None
+) -> None:
+    server.files[ON_THE_HUB], server.refusals = TOY, [status] * 9
+    publish(sources=(f"https://huggingface.co{ON_THE_HUB}",))
+    with pytest.raises(ValueError, match=f"was refused: .*{status}") as error:
+        list(fetch.download(["toy"]))
+    assert "cannot be reached" not in str(error.value)
+
+
 @pytest.mark.parametrize("status", [429, 502, 503])
 @pytest.mark.parametrize("is_hub", [False, True])
 def test_a_busy_server_is_asked_again(
