@@ -31,7 +31,12 @@ def fingerprint(clip: Path) -> str:
     Raises:
         ValueError: If the clip cannot be decoded.
     """
-    size, bits = _size_and_bits(clip)
+    return of_frame(next(frame_arrays(clip)))
+
+
+def of_frame(frame: NDArray[np.uint8]) -> str:
+    """Return the fingerprint of a clip that begins with this frame."""
+    size, bits = _size_and_bits(frame)
     return f"{size} {np.packbits(bits).tobytes().hex()}"
 
 
@@ -50,7 +55,7 @@ def compare(clip: Path, expected: str) -> Verdict:
     Raises:
         ValueError: If the clip cannot be decoded.
     """
-    size, bits = _size_and_bits(clip)
+    size, bits = _size_and_bits(next(frame_arrays(clip)))
     distance = np.mean(bits != np.unpackbits(np.frombuffer(bytes.fromhex(expected.split()[1]), np.uint8)))
     if distance < _SAME_BELOW:
         return "same"
@@ -63,12 +68,13 @@ def compare(clip: Path, expected: str) -> Verdict:
 def show_same_scene(one: Path, other: Path) -> bool:
     """Return whether two clips begin with the same picture, at any size and quality; False if one is unreadable."""
     try:
-        return bool(np.mean(_size_and_bits(one)[1] != _size_and_bits(other)[1]) <= _DIFFERENT_ABOVE)
+        first, second = (_size_and_bits(next(frame_arrays(clip)))[1] for clip in (one, other))
     except (ValueError, OSError):
         return False
+    return bool(np.mean(first != second) <= _DIFFERENT_ABOVE)
 
 
-def _size_and_bits(clip: Path) -> tuple[FrameSize, NDArray[np.bool_]]:
-    image = Image.fromarray(next(frame_arrays(clip)))
+def _size_and_bits(frame: NDArray[np.uint8]) -> tuple[FrameSize, NDArray[np.bool_]]:
+    image = Image.fromarray(frame)
     grey = np.asarray(image.convert("F").resize((_GRID + 1, _GRID), Image.Resampling.BOX))
     return FrameSize(*image.size), (grey[:, 1:] > grey[:, :-1]).ravel()

@@ -122,7 +122,7 @@ class Processes:
     def wait_for_all(self) -> None:
         """Return when all processes have called this."""
         if self.world > 1:
-            dist.barrier()
+            dist.barrier(device_ids=None if self.device == "cpu" else [torch.device(self.device).index])
 
 
 SINGLE_PROCESS = Processes()

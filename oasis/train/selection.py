@@ -1,6 +1,7 @@
 """Choose the clean clips to train on and to score on: no low-quality (LQ) inputs, and no clip in both roles."""
 
 import contextlib
+import itertools
 import re
 import string
 import warnings
@@ -11,10 +12,13 @@ from oasis.core.files import records
 from oasis.data import cards, clips, dataset_discovery, fingerprints, pairs
 from oasis.data.cards.dataset import DatasetCard
 from oasis.data.video import folders
+from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
 
 _DERIVED_SUFFIX = re.compile(r"(?<=\d)[_-].*")
 """What tools append to the number of a clip that they cut up, as in BasicSR's sub-image 000_s001."""
+REAL_FRAMES = 100
+"""The frames at the start of a video that training reads."""
 _NEARBY_FOLDERS = 4
 _SAME_BITS = 38
 """Fingerprints of one picture differ in fewer of their 256 bits, the share below which `fingerprints` says "same"."""
@@ -52,7 +56,7 @@ def held_out_videos(folder: Path, hashes: Collection[str], first_frames: Collect
     Args:
         folder: The clips to score.
         hashes: The hashes of the files of the training clips.
-        first_frames: Their fingerprints, which also recognise copies in another format or size.
+        first_frames: Their `fingerprints_of`, which also recognise excerpts, and copies in another format or size.
 
     Raises:
         UserError: If no clip is left.
@@ -61,7 +65,7 @@ def held_out_videos(folder: Path, hashes: Collection[str], first_frames: Collect
     trained = [
         path
         for path in found.values()
-        if folders.hash_clip_files(path) in hashes or _is_among(fingerprint_of(path), first_frames)
+        if folders.hash_clip_files(path) in hashes or _any_among(fingerprints_of(path, REAL_FRAMES), first_frames)
     ]
     if len(trained) == len(found):
         raise UserError(f"{folder}: the model is trained on all of these clips; score it on other videos")
@@ -69,18 +73,24 @@ def held_out_videos(folder: Path, hashes: Collection[str], first_frames: Collect
     return _without(found, trained)
 
 
-def fingerprint_of(clip: Path) -> str:
-    """Return the fingerprint of a clip's first frame, or "" if it is unreadable."""
-    try:
-        return fingerprints.fingerprint(clip)
-    except (ValueError, OSError):  # reported when the clip is read
-        return ""
+def fingerprints_of(clip: Path, frames: int) -> list[str]:
+    """Return the fingerprints of a clip's first frames, without those that resemble the last one kept."""
+    kept: list[str] = []
+    with contextlib.suppress(ValueError, OSError):  # reported when the clip is read
+        for fingerprint in map(fingerprints.of_frame, itertools.islice(frame_arrays(clip, threads=4), frames)):
+            if not kept or (_bits(fingerprint) ^ _bits(kept[-1])).bit_count() > _SAME_BITS // 3:
+                kept.append(fingerprint)
+    return kept
 
 
-def _is_among(fingerprint: str, known: Collection[str]) -> bool:
-    bits, *others = (int(text.partition(" ")[2] or "0", 16) for text in (fingerprint, *known))
-    is_telling = _SAME_BITS < bits.bit_count() < 256 - _SAME_BITS  # blank frames and gradients are all alike
-    return is_telling and any((bits ^ other).bit_count() <= _SAME_BITS for other in others)
+def _bits(fingerprint: str) -> int:
+    return int(fingerprint.partition(" ")[2] or "0", 16)
+
+
+def _any_among(some: Collection[str], known: Collection[str]) -> bool:
+    # Blank frames and gradients are all alike.
+    telling = [bits for bits in map(_bits, some) if _SAME_BITS < bits.bit_count() < 256 - _SAME_BITS]
+    return any((bits ^ other).bit_count() <= _SAME_BITS for other in map(_bits, known) for bits in telling)
 
 
 def _without(found: Mapping[str, Path], paths: Collection[Path]) -> dict[str, Path]:
@@ -130,10 +140,10 @@ def _inputs_among(versions: Sequence[pairs.Version]) -> Iterator[pairs.Version]:
 def _test_sets_of(paths: Sequence[Path], folder: Path) -> dict[Path, str]:
     """Return the title of the test set of each clip that is known by its place, by a list, or by its content."""
     titles = dict.fromkeys(_listed_test_clips(paths), "of their dataset")
-    first_frames = {path: fingerprint_of(path) for path in paths}
+    first_frames = {path: fingerprints_of(path, 1) for path in paths}
     for card in map(cards.load, cards.card_names()):
         for path in paths:
-            is_known = _is_among(first_frames[path], card.fingerprints.values())
+            is_known = _any_among(first_frames[path], card.fingerprints.values())
             if is_known or _is_among_training_clips(path, card) or _is_in_test_set(path, card):
                 titles[path] = card.title
     with contextlib.suppress(FileNotFoundError, UserError):  # there is no dataset, or too many folders to search

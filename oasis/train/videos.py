@@ -14,12 +14,11 @@ from oasis.data import clips
 from oasis.data.video import folders
 from oasis.data.video.source import clip_info, frame_arrays
 from oasis.errors import UserError
-from oasis.train.selection import fingerprint_of, training_videos
+from oasis.train.selection import REAL_FRAMES, fingerprints_of, training_videos
 from oasis.train.stages import CropSize
 
 Frames = UInt8[np.ndarray, "_t _h _w 3"]
 _Result = TypeVar("_Result")
-REAL_FRAMES = 100
 MEMORY_BYTES = 4 * 2**30
 """Bytes of videos that memory holds; further videos are decoded again whenever crops are cut out of them."""
 FPS = (8, 240)
@@ -129,5 +128,5 @@ def hashes_of_videos(folder: Path, *, with_test_clips: bool = False) -> dict[str
 
 
 def fingerprints_of_videos(folder: Path) -> list[str]:
-    """Return the fingerprints of the training clips in `folder`."""
-    return [fingerprint_of(path) for path in training_videos(folder)]
+    """Return the fingerprints of the frames in `folder` that training reads."""
+    return [fingerprint for path in training_videos(folder) for fingerprint in fingerprints_of(path, REAL_FRAMES)]

@@ -120,3 +120,11 @@ def test_two_processes_train_as_one_with_the_same_global_batch_and_resume_to_the
         assert state.load(tmp_path / "stopped").step == 2
         ours, reference = (state.load(folder).model for folder in (two, launch(tmp_path, "stopped", 2, parallel)))
         assert all(torch.equal(tensor, reference[name]) for name, tensor in ours.items())
+
+
+@pytest.mark.parametrize(("device", "expected"), [("cpu", None), ("cuda:1", [1])])
+def test_a_barrier_names_its_gpu(device: str, expected: list[int] | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls = []
+    monkeypatch.setattr(torch.distributed, "barrier", lambda device_ids: calls.append(device_ids))
+    Processes(world=2, device=device).wait_for_all()
+    assert calls == [expected]

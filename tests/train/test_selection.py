@@ -13,9 +13,11 @@ from PIL import Image
 from oasis.cli import main
 from oasis.data import cards, fingerprints
 from oasis.data.video import target
+from oasis.data.video.reading import read_clip
 from oasis.train.run import TrainingSettings, find_held_out
-from oasis.train.selection import training_videos
+from oasis.train.selection import held_out_videos, training_videos
 from oasis.train.shards import INDEX
+from oasis.train.videos import fingerprints_of_videos
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*left out")
 
@@ -100,3 +102,12 @@ def test_clips_that_were_trained_on_are_not_scored(source, tmp_path):
     unseen = write_clip(check / "GT/unseen", 2)
     write_clip(check / "LQ/unseen", 2, 24)
     assert list(find_held_out(check, settings).values()) == [unseen]
+
+
+def test_a_later_part_of_a_training_clip_is_not_held_out(tmp_path):
+    scenes = [read_clip(write_clip(tmp_path / f"{scene}.mkv", scene)).frames for scene in range(4)]
+    clips = {"train/long": (0, 1, 2), "check/excerpt": (1,), "check/overlap": (3, 2), "check/new": (3,)}
+    for name, parts in clips.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        target.write_clip(tmp_path / f"{name}.mkv", torch.cat([scenes[part] for part in parts]), 25)
+    assert list(held_out_videos(tmp_path / "check", (), fingerprints_of_videos(tmp_path / "train"))) == ["new"]
