@@ -72,9 +72,14 @@ def open_executor(engine: Engine, resources: Resources) -> contextlib.closing[Ex
 
 
 class RayExecutor(Executor):
-    """Hands tasks and their needs to Ray, which places them. `resources` describes the largest node."""
+    """Hands tasks and their needs to Ray, which places them. `resources` describes the largest node.
+
+    Each GPU gets an actor, which keeps its networks loaded from task to task.
+    """
 
     def __init__(self, local: Resources) -> None:
+        # Under `uv run`, Ray would upload the working directory, which the nodes already share.
+        os.environ.setdefault("RAY_ENABLE_UV_RUN_RUNTIME_ENV", "0")
         try:
             import ray
         except ImportError as error:
@@ -84,6 +89,7 @@ class RayExecutor(Executor):
             join_or_start_ray(local.workers)
         self._nodes = [node for node in ray.nodes() if node["Alive"] and node["Resources"].get("CPU")]
         self._references: dict[Future[Any], Any] = {}
+        self._actors: list[_GpuActor] = []
         largest = self._largest_node(gpu=bool(local.gpus))
         cpus = int(largest["CPU"])
         node = replace(
@@ -101,6 +107,7 @@ class RayExecutor(Executor):
             ray.exceptions.NodeDiedError,
             ray.exceptions.ObjectLostError,
             ray.exceptions.OutOfMemoryError,
+            ray.exceptions.RayActorError,
             ray.exceptions.WorkerCrashedError,
         )
 
@@ -130,6 +137,7 @@ class RayExecutor(Executor):
         """Cancel the running tasks, and leave the cluster unless the caller had joined it."""
         import ray
 
+        self._end_actors(self._actors)
         for future, reference in list(self._references.items()):
             if not future.done():
                 ray.cancel(reference, force=True)
@@ -140,11 +148,40 @@ class RayExecutor(Executor):
         offers = [node["Resources"] for node in self._nodes if not gpu or node["Resources"].get("GPU")]
         return max(offers, key=lambda offer: (offer["CPU"], offer.get("memory", 0)), default={"CPU": 1})
 
+    def _end_actors(self, actors: Sequence["_GpuActor"]) -> None:
+        import ray
+
+        self._actors = [actor for actor in self._actors if actor not in actors]
+        for actor in actors:
+            ray.kill(actor.handle)
+
+    def _start_tasks(self) -> bool:
+        is_running = super()._start_tasks()
+        waits_for_gpu = any(needs.gpu and needs.alone for needs in self.placement.running.values())
+        if waits_for_gpu or not all(actor.started.done() for actor in self._actors):
+            self._end_actors([actor for actor in self._actors if actor.latest.done()])
+        return is_running
+
+    def _run_in_caller(self, task: Task) -> Future[Any]:
+        if task.needs.gpu:  # this machine may be a node
+            self._end_actors(self._actors)
+        return super()._run_in_caller(task)
+
+    def _start_on_actor(self, task: Task) -> Future[Any]:
+        # After an error, the process may be dead, or may hold the tensors that exhausted its GPU.
+        self._end_actors([actor for actor in self._actors if actor.latest.done() and actor.latest.exception()])
+        actor = next((actor for actor in self._actors if actor.latest.done()), None)
+        if actor is None:
+            self._actors.append(actor := _GpuActor())
+        return actor.start(task.prepare())
+
     def _start_on_worker(self, task: Task) -> Future[Any]:
         needs = task.needs
         node = self._largest_node(gpu=needs.gpu)
         if needs.gpu and "GPU" not in node:
             warnings.warn("the Ray cluster has no GPU yet; --device cuda will wait for one", stacklevel=2)
+        if needs.gpu and not needs.alone:
+            return self._start_on_actor(task)
         reference = _remote(
             task.prepare(),
             num_cpus=node["CPU"] if needs.alone else min(needs.cpus, node["CPU"]),
@@ -160,8 +197,28 @@ class RayExecutor(Executor):
         return super()._retry(task, getattr(error, "cause", None) or error)  # Ray's wrapper prints a traceback
 
 
+class _GpuActor:
+    """A process that holds one GPU of the cluster. It reserves no core, so that an idle one blocks no CPU task."""
+
+    def __init__(self) -> None:
+        import ray
+
+        self.handle: Any = ray.remote(num_gpus=1, num_cpus=0)(_Caller).remote()
+        self.started: Future[Any] = self.handle.call.remote(os.getpid, Path.cwd(), {}).future()
+        self.latest = self.started
+
+    def start(self, call: Callable[[], Any]) -> Future[Any]:
+        self.latest = self.handle.call.remote(call, Path.cwd(), _variables()).future()
+        return self.latest
+
+
+class _Caller:
+    def call(self, call: Callable[[], Result], folder: Path, variables: Mapping[str, str]) -> Result:
+        return _call_in(call, folder, variables)
+
+
 class _Backlog(Placement[Task]):
-    """Holds back all but twice the tasks that the cluster can run, because Ray knows no priorities."""
+    """Holds back all but a task for each GPU and two for each core, because Ray knows no priorities."""
 
     def fits(self, needs: Needs) -> bool:
         import ray
@@ -169,20 +226,24 @@ class _Backlog(Placement[Task]):
         running = list(self.running.values())
         if any(job.in_caller for job in (needs, *running)):  # this machine may be a node, and the task may be timed
             return not running
-        capacity = ray.cluster_resources().get("GPU" if needs.gpu else "CPU", 1)
-        return bool(sum(job.gpu == needs.gpu for job in running) < 2 * capacity)
+        offered = ray.cluster_resources()
+        capacity = offered.get("GPU", 1) if needs.gpu else 2 * offered.get("CPU", 1)
+        return bool(sum(job.gpu == needs.gpu for job in running) < capacity)
+
+
+def _variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith("OASIS_")}
 
 
 def _remote(call: Callable[[], Any], **options: Any) -> Any:
     """Start a call on Ray, with the working directory and the OASIS_* variables of this process."""
     import ray
 
-    variables = {name: value for name, value in os.environ.items() if name.startswith("OASIS_")}
     name = getattr(getattr(call, "func", call), "__name__", "oasis")  # Ray calls its workers by it
     # CUDA reads CUDA_VISIBLE_DEVICES once, so a reused process would stay on its first GPU, and keep memory there.
     function = ray.remote(max_calls=1)(_call_on_gpu) if options.get("num_gpus") else ray.remote(_call_in)
     # Without retries, because Ray would repeat a job that runs out of memory forever.
-    return function.options(name=name, max_retries=0, **options).remote(call, Path.cwd(), variables)
+    return function.options(name=name, max_retries=0, **options).remote(call, Path.cwd(), _variables())
 
 
 def _call_in(call: Callable[[], Result], folder: Path, variables: Mapping[str, str]) -> Result:

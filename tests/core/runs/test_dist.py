@@ -203,14 +203,26 @@ def process_and_gpu(_: int) -> tuple[int, str]:
     return os.getpid(), os.environ.get("CUDA_VISIBLE_DEVICES", "")
 
 
-@pytest.mark.exhaustive
-def test_no_ray_process_serves_two_devices(cluster: None) -> None:
+def test_each_gpu_of_ray_has_one_process_for_its_jobs(cluster: None) -> None:
     needs = [Needs(gpu=number % 3 > 0) for number in range(9)]
     answers = dict(dist.run_jobs(process_and_gpu, range(9), engine="ray", needs=needs))
-    processes = [process for process, _ in answers.values()]
-    on_gpus = [answers[number] for number in answers if needs[number].gpu]
-    assert {gpu for _, gpu in on_gpus} <= {"0", "1"}
-    assert [processes.count(process) for process, _ in on_gpus] == [1] * 6
+    on_gpus, on_cpus = ({answers[number] for number in answers if needs[number].gpu == gpu} for gpu in (True, False))
+    assert sorted(gpu for _, gpu in on_gpus) in (["0"], ["1"], ["0", "1"])
+    assert dict(on_gpus).keys().isdisjoint(dict(on_cpus))
+
+
+@pytest.mark.exhaustive
+def test_a_job_whose_gpu_process_died_gets_the_gpu_of_an_idle_one(tmp_path: Path, cluster: None) -> None:
+    answers = dict(dist.run_jobs(die_once, [str(tmp_path)] * 4, engine="ray", needs=[Needs(gpu=True)] * 4))
+    assert answers == dict.fromkeys(range(4), "alive") and (tmp_path / "died").exists()
+
+
+def test_ray_is_told_before_its_import_not_to_upload_the_folder_of_uv(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "environ", {})
+    monkeypatch.setitem(sys.modules, "ray", None)
+    with raises_about("package ray"):
+        dist.open_executor("ray", local_resources(1, "cpu"))
+    assert os.environ == {"RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0"}
 
 
 class LazyJobs(Sequence[int]):
