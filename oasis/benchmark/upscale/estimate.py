@@ -33,6 +33,7 @@ from oasis.networks.base import PublishedNetwork, SingleImage
 from oasis.networks.spilling import memory_budget
 from oasis.networks.stack import drift
 from oasis.networks.stack.capabilities import capabilities_of
+from oasis.networks.stack.tiles import tiles_per_call
 from oasis.networks.stack.unchanged import share_to_compute
 from oasis.networks.upscaler import Network
 
@@ -117,14 +118,16 @@ def estimate(model: Network, job: Job, *, frames: int | None = None) -> Estimate
         feature_mib = _backward_pass_bytes(model, job.source, frames) / 2**20
         window_mib = min(frames, drift.STRIDE) * 3 * size[0] * size[1] * model.scale**2 * model.dtype.itemsize / 2**20
     on_cpu = model.device.type == "cpu"
+    network_seconds *= computed * length_ratio
+    file_seconds = max(sample.writing_seconds, reading_seconds) * frames
     return Estimate(
         frames=frames,
         scenes=round(scenes * length_ratio),
         chunks=round(lengths.total() * length_ratio),
         tiles=round(lengths.total() * length_ratio) * sample.tiling.calls((1, *size)).total(),
-        network_seconds=network_seconds * computed * length_ratio,
-        # A run decodes the video twice; the first pass checks it for damage.
-        other_seconds=(reading_seconds + max(sample.writing_seconds, reading_seconds)) * frames,
+        network_seconds=network_seconds,
+        # A run decodes the video twice; the first pass checks it for damage. A GPU computes during the second.
+        other_seconds=reading_seconds * frames + max(0.0, file_seconds - network_seconds * (not on_cpu)),
         host_mib=sample.host_mib + feature_mib + window_mib if on_cpu else sample.host_mib,
         device_mib=None if on_cpu else sample.device_mib + feature_mib + window_mib,
         memory_grows=feature_mib > 0,
@@ -177,7 +180,7 @@ def _sample_tiles(model: Network, job: Job, sample_frames: int, lengths: Counter
 
     Peak memory is extrapolated to the longest chunk of the run.
     """
-    timed = _TimedNetwork(model)
+    timed = _TimedNetwork(model, job.tiling.calls((1, job.source.height, job.source.width)).total())
     used_mib = psutil.Process().memory_info().rss / 2**20
     with sdpa.use_backends(fastest_kernels(model, job)):
         writing_seconds, tiling = _write_frames(timed, job, sample_frames)
@@ -241,8 +244,9 @@ class _TimedNetwork(PublishedNetwork):
 
     network: Any
 
-    def __init__(self, model: Network) -> None:
+    def __init__(self, model: Network, tiles: int) -> None:
         super().__init__(model.name, model.scale, model)
+        self.tiles = tiles  # of a chunk
         self.place = self.place.to(model.device, model.dtype)
         self.seconds: dict[tuple[int, int, int], float] = {}
         self.spent = 0.0  # seconds in `forward`, to subtract from the I/O time
@@ -251,7 +255,8 @@ class _TimedNetwork(PublishedNetwork):
         start = time.perf_counter()
         size = self.network.padded(tuple(lq.shape[2:]))
         if size not in self.seconds:
-            self.seconds[size] = _time_calls(partial(self.network, lq), lq.device)
+            count = tiles_per_call(self.network, lq.shape[2:].numel(), self.tiles)
+            self.seconds[size] = _time_calls(partial(self.network, lq.expand(count, -1, -1, -1, -1)), lq.device) / count
         output = F.interpolate(lq, scale_factor=(1, self.scale, self.scale))
         self.spent += time.perf_counter() - start
         return output

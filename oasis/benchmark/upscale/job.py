@@ -18,6 +18,7 @@ from oasis.core import files
 from oasis.core.files.backups import keeping_replaced
 from oasis.core.progress import logger
 from oasis.core.runs.store import SETTINGS_FILE, Store
+from oasis.core.runs.threads import read_ahead
 from oasis.data.outputs import record_path, relative_source_path
 from oasis.data.video import cuts, folders, pixels
 from oasis.data.video.remux import join_segments
@@ -34,7 +35,8 @@ from oasis.networks.stack.interface import Frame
 from oasis.routing import Pattern
 
 CHUNKS_PER_SEGMENT = 2
-"""Chunks in a segment. A stopped run repeats one segment at most, and each starts with a key frame."""
+"""Chunks in a segment. A stopped run repeats two segments at most, and each starts with a key frame."""
+_MAX_FRAMES_AHEAD = 66
 RECORD = "upscale.json"
 """Name of the record in a folder of PNG."""
 
@@ -132,15 +134,17 @@ FrameObserver: TypeAlias = Callable[[Iterator[tuple[Pixels, bool]]], Iterator[tu
 
 
 def segments(job: Job, observe: FrameObserver = iter, window: SlidingWindow | None = None) -> Iterator[Segment]:
-    """Read a clip once, and yield its segments, which are always the same. `window` is that of the network."""
+    """Yield a clip's segments, which are always the same, while a thread reads the next. `window` is the network's."""
     clip_frames = islice(upright_frames(job.source), len(job.times))  # it may have grown since it was described
     marked_frames = cuts.mark_scene_cuts(clip_frames, pixels.to_8_bits if job.find_cuts else None)
-    frames = (
-        Frame(frames_to_tensor(image), number, starts_scene)
-        for number, (image, starts_scene) in enumerate(observe(marked_frames))
-    )
-    clip_chunks = plan_chunks(frames, job.tiling, window)
-    return iter(lambda: tuple(islice(clip_chunks, CHUNKS_PER_SEGMENT)), ())  # until there is none
+    depth = min(CHUNKS_PER_SEGMENT * job.tiling.frames, _MAX_FRAMES_AHEAD)
+    with contextlib.closing(read_ahead(marked_frames, depth)) as ahead:
+        frames = (
+            Frame(frames_to_tensor(image), number, starts_scene)
+            for number, (image, starts_scene) in enumerate(observe(ahead))
+        )
+        clip_chunks = plan_chunks(frames, job.tiling, window)
+        yield from iter(lambda: tuple(islice(clip_chunks, CHUNKS_PER_SEGMENT)), ())  # until there is none
 
 
 def settings_of_frames(settings: Mapping[str, Any]) -> dict[str, Any]:

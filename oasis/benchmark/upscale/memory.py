@@ -92,12 +92,12 @@ def _call_bytes(model: nn.Module, scale: int, size: tuple[int, int], frames: int
 def tiles_that_fit(model: Network, name: object, size: tuple[int, int], tiling: Tiling) -> Tiling:
     """Return a tiling for frames of this size (rows, columns), halved until there is memory for a network of frames.
 
-    Raises UserError if the output frame, or what key frames hold, does not fit by itself. Without key frames, CUDA
-    keeps the tiling, because torch raises a recoverable error there; on a CPU, Linux would kill the process.
+    Raises UserError if the output frame, or what key frames hold, does not fit by itself. A GPU keeps the tiling,
+    because torch raises a recoverable error there; on a CPU, Linux would kill the process.
     """
-    has_key_frames = capabilities_of(model).key_frames is not None
-    if model.device.type != "cpu" and not has_key_frames:
+    if model.device.type != "cpu":
         return tiling
+    has_key_frames = capabilities_of(model).key_frames is not None
     held = stream.peak_bytes(*size, model.scale, tiling.frames) if has_key_frames else 0
     free, output = free_bytes(model.device), max(held, _BYTES_PER_PIXEL * size[0] * size[1] * model.scale**2)
     if output > free:

@@ -35,7 +35,7 @@ def check_memory(model: Network, clip: Source, count: int) -> None:
     folder = Path(tempfile.gettempdir())
     for size, free, resource in (
         (needed.disk, limits.free_disk(folder), f"disk space in {folder} (set by TMPDIR)"),
-        (needed.memory, free_bytes(model.device), "memory"),
+        (needed.memory if model.device.type == "cpu" else 0, free_bytes(model.device), "memory"),  # a GPU is tried
     ):
         if size > free:
             raise UserError(

@@ -2,7 +2,9 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from statistics import fmean
 from typing import Any
@@ -17,6 +19,7 @@ from oasis.benchmark.upscale.job import FinishedSegments, Job, Segment, frame_ra
 from oasis.benchmark.upscale.memory import tiles_that_fit
 from oasis.benchmark.upscale.processes import ProcessRank
 from oasis.core.progress import logger
+from oasis.core.runs.threads import read_ahead, thread_pool, write_behind
 from oasis.data.video.source import upright_frames
 from oasis.data.video.tensors import frames_to_tensor, from_network
 from oasis.data.video.upright import Pixels
@@ -62,19 +65,23 @@ class SegmentWorker:
         self.previous_chunk: Chunk[Frame] | None = None
         self.last_output: Output | None = None  # of the last segment that this process made
         self.whole_clip: Iterator[Output] | None = None  # the one call that makes all segments of a whole clip
+        self._written: Future[None] | None = None  # the writing of the last segment
 
     def run(self, segments: Iterable[Segment]) -> int:
         """Make this process's segments that are missing; return the number of all segments."""
         number = -1
-        for number, segment in enumerate(segments):
-            record = self.records.get(number, {})
-            frames = frame_range(segment)
-            if record.get("frames") == [frames.start, frames.stop]:  # finished, and with the same frames
-                self.tiling = _recorded_tiling(self.job.tiling, record["tile"])
-                self.progress(len(frames))
-            elif self.process.shares_segments or number % self.process.world == self.process.rank:
-                self._upscale_segment(number, segment)
-            self.previous_chunk = segment[-1]
+        with thread_pool(2) as self._writers:  # one finishes a segment while the next is being made
+            for number, segment in enumerate(segments):
+                record = self.records.get(number, {})
+                frames = frame_range(segment)
+                if record.get("frames") == [frames.start, frames.stop]:  # finished, and with the same frames
+                    self.tiling = _recorded_tiling(self.job.tiling, record["tile"])
+                    self.progress(len(frames))
+                elif self.process.shares_segments or number % self.process.world == self.process.rank:
+                    self._upscale_segment(number, segment)
+                self.previous_chunk = segment[-1]
+            if self._written:
+                self._written.result()
         return number + 1
 
     def _upscale_segment(self, number: int, segment: Segment) -> None:
@@ -125,20 +132,31 @@ class SegmentWorker:
                 self.progress(1)
 
         if self.process.is_first or not self.process.shares_segments:
-            self.store.add(
-                number,
-                images(),
-                self.job.target,
-                frames=span,
-                tile=str(tiling),
-                computed_share=lambda: fmean(shares),
-                restarted=restarted,
-            )
+            add = partial(self.store.add, number, target=self.job.target, frames=span, tile=str(tiling))
+            add = partial(add, computed_share=partial(fmean, shares), restarted=restarted)
+            self._write(add, images(), lambda: resumable)
         else:
             deque(images(), maxlen=0)  # shares the work on frames; the first process writes them
         self.finished_frames = 0
         self.last_output = last
-        self._save_state(resumable)
+
+    def _write(
+        self, add: Callable[[Iterator[Pixels]], None], images: Iterator[Pixels], resumable: Callable[[], Output | None]
+    ) -> None:
+        """Make a segment's images, which another thread writes. Returns when the segment before it is stored."""
+        previous = self._written
+
+        def write(levels: Iterator[Pixels]) -> None:
+            add(levels)
+            if previous:
+                previous.result()  # a state is stored only once all segments before it are
+            self._save_state(resumable())
+
+        self._written = write_behind(self._writers, write, images, self.job.target.queued_frames)
+        if previous:
+            previous.result()
+        if self._written.done():  # early, after an error
+            self._written.result()
 
     def _save_state(self, output: Output | None) -> None:
         if not recurrent.can_checkpoint(self.model):
@@ -184,7 +202,7 @@ class SegmentWorker:
         if recurrent.feature_bytes(model, source):
             recurrent.check_memory(model, source, stop - first)
             logger.info(f"{source.path}: {model.name} first runs a backward pass over all {stop - first} frames")
-        for number, frame in enumerate(islice(upright_frames(source), first, stop), first):
+        for number, frame in enumerate(read_ahead(islice(upright_frames(source), first, stop), 4), first):
             yield Frame(frames_to_tensor(frame), number, state=state)
             state = None
 

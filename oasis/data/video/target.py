@@ -1,5 +1,6 @@
 """Validate the output format before the first frame, and encode frames to a video file or a folder of PNGs."""
 
+import functools
 import itertools
 import os
 import re
@@ -18,6 +19,8 @@ from numpy import ndarray
 from torch import Tensor
 
 from oasis.core import files
+from oasis.core.runs import limits
+from oasis.core.runs.threads import map_ahead, thread_pool, write_behind
 from oasis.data.video import ffmpeg, spherical
 from oasis.data.video.colour import MATRICES, UNSPECIFIED_MATRICES
 from oasis.data.video.side_data import PROFILE, STEREO
@@ -42,6 +45,8 @@ _LOSSLESS = {
     "h265": ("libx265", {8: "gbrp", 10: "gbrp10le", 12: "gbrp12le"}),
 }
 _CRF = 18
+_QUEUED_BYTES = 2**28
+_PNG_THREADS = 8
 # Codes of primaries and of transfers that are shown like those of sRGB.
 _SRGB_CODES = ((1, 2), (1, 2, 4, 6, 13))
 # Characters added to the output's name, for its record and temporary files.
@@ -74,6 +79,11 @@ class Target:
     light: str = ""
     carried: tuple[tuple[int, str], ...] = ()
     notes: tuple[str, ...] = ()
+
+    @property
+    def queued_frames(self) -> int:
+        """How many frames may wait for the encoder. A network gives a whole chunk of them at once."""
+        return max(1, min(32, _QUEUED_BYTES // (3 * self.height * self.width * -(-self.bits // 8))))
 
 
 def choose_target(
@@ -207,7 +217,8 @@ def write_clip(
 
     MP4 has tagged BT.709 in limited range, 4:2:0, or 4:4:4 if a side is odd. `crf` is 0 to 51, lower is better. A file
     is written atomically; in a folder the numbered frames are replaced. The lossless formats keep uint16 frames.
-    `fast` gives an 8-bit `.mkv` the lossless codec Ut Video, which is larger but several times as fast.
+    `fast` gives an 8-bit `.mkv` the lossless codec Ut Video, which is larger but several times as fast. Another
+    thread encodes while the next frames are made, so they must not be modified afterwards.
     """
     path = Path(path)
     codecs = {".mp4": _LOSSY["h264"], ".mkv": _LOSSLESS["ffv1"], "": _LOSSLESS["png"]}
@@ -239,7 +250,9 @@ def write_clip(
         fps=Fraction(fps),
     )
     images = (rearrange(frame, "c h w -> h w c").cpu().numpy() for frame in itertools.chain([first], frames))
-    write_segment(path, images, target, "mp4" if lossy else "matroska")
+    write = functools.partial(write_segment, path, target=target, container="mp4" if lossy else "matroska")
+    with thread_pool(1) as pool:
+        write_behind(pool, write, images, target.queued_frames).result()
 
 
 def write_segment(path: Path | str, frames: Iterable[Pixels], target: Target, container: str = "matroska") -> None:
@@ -250,11 +263,11 @@ def write_segment(path: Path | str, frames: Iterable[Pixels], target: Target, co
     files. Raises UserError if there are no frames or one has the wrong size.
     """
     path = Path(path)
-    count = 0
     if not target.suffix:
+        threads = min(_PNG_THREADS, limits.available_cpus(), target.queued_frames)
         with files.replacing_folder(path) as folder:
-            for count, pixels in enumerate(_check_frames(path, frames, target), 1):
-                _write_png(folder / f"{count - 1:08d}.png", pixels, target)
+            named = ((folder / f"{n:08d}.png", pixels) for n, pixels in enumerate(_check_frames(path, frames, target)))
+            count = sum(1 for _ in map_ahead(lambda image: _write_png(*image, target), named, threads))
         remove_stale_frames(path, [f"{number:08d}" for number in range(count)])
         return
     with files.replacing_file(path) as temporary:
@@ -262,7 +275,8 @@ def write_segment(path: Path | str, frames: Iterable[Pixels], target: Target, co
         with ffmpeg.ffmpeg_with_pipe(path, [*_ffmpeg_encoder_options(target), *output]) as pipe:
             for pixels in _check_frames(path, frames, target):
                 samples = _round_to_depth(pixels, target.bits if target.lossless else 16)
-                pipe.write(np.moveaxis(samples[..., [1, 2, 0]], -1, 0).tobytes())  # planes of green, blue and red
+                for channel in (1, 2, 0):  # planes of green, blue and red
+                    pipe.write(np.ascontiguousarray(samples[..., channel]).data)
 
 
 def remove_stale_frames(folder: Path, names: Sequence[str]) -> None:

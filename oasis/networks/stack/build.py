@@ -154,8 +154,9 @@ def _on_device(inner: Stream, model: Model) -> Stream:
     """Convert levels to the range and the type of the model, move frames to its device, and turn gradients off."""
 
     def converted(pixels: Tensor) -> Tensor:
-        values = pixels if pixels.is_floating_point() else to_network(pixels).to(model.dtype)
-        return values.to(model.device)
+        if pixels.is_cpu and model.device.type == "cuda":
+            pixels = pixels.contiguous().pin_memory().to(model.device, non_blocking=True)
+        return (pixels if pixels.is_floating_point() else to_network(pixels).to(model.dtype)).to(model.device)
 
     @torch.no_grad()
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:

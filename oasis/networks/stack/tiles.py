@@ -1,6 +1,8 @@
 """Upscale frames in overlapping tiles, which get smaller if memory runs out."""
 
+import itertools
 import logging
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -13,12 +15,15 @@ from oasis.core.progress import logger
 from oasis.core.runs.failures import is_out_of_memory
 from oasis.errors import UserError
 from oasis.model import cuda_graphs
-from oasis.model.feather import run_in_tiles
+from oasis.model.feather import run_in_tiles, tile_spans
 from oasis.model.tiling import Tiling
 from oasis.networks.stack.capabilities import Model, capabilities_of
 from oasis.networks.stack.interface import Frame, Output, Stream, as_clip, clips_of
 
 _Result = TypeVar("_Result")
+MAX_BATCH = 16
+BATCH_PIXELS = MAX_BATCH * 17 * 48 * 80
+"""The LQ pixels of a batch of tiles: about as many as in a chunk of 320x180 frames."""
 
 
 def in_tiles(inner: Stream, model: Model, tiling: Tiling, *, retries: bool = False) -> Stream:
@@ -42,7 +47,13 @@ def in_tiles(inner: Stream, model: Model, tiling: Tiling, *, retries: bool = Fal
             return list(inner(clip))
         lq = torch.stack(list(clip[0].window), dim=1)[None] if capabilities.sliding_window else as_clip(clip)
         size = (tiling.height, tiling.width)
-        blended = run_in_tiles(partial(upscale_tile, clip), lq, size, tiling.overlap, capabilities.scale, len(clip))
+        spans = itertools.product(*map(tile_spans, (height, width), size, [tiling.overlap] * 2))
+        tiles = [lq[..., rows, columns] for rows, columns in spans]  # in the order of `run_in_tiles`
+        if (count := tiles_per_call(model, tiles[0].shape[2:].numel(), len(tiles))) > 1:
+            upscaled: Iterator[Iterable[Tensor]] = ([tile] for tile in _in_batches(model, tiles, count))
+        else:
+            upscaled = (upscale_tile(clip, tile) for tile in tiles)
+        blended = run_in_tiles(lambda _: next(upscaled), lq, size, tiling.overlap, capabilities.scale, len(clip))
         return list(map(Output, clip, blended[0].unbind(1)))
 
     def retrying(clip: Sequence[Frame]) -> list[Output]:
@@ -58,6 +69,32 @@ def in_tiles(inner: Stream, model: Model, tiling: Tiling, *, retries: bool = Fal
             yield from retrying(clip)
 
     return stream
+
+
+def tiles_per_call(model: Model, pixels: int, tiles: int) -> int:
+    """Return how many of a chunk's `tiles`, each of so many LQ pixels, form a batch. Only OASIS on a GPU gains by that.
+
+    The batches do not depend on the free memory, because their size may change the rounding.
+    """
+    if not capabilities_of(model).is_oasis or model.device.type == "cpu":
+        return 1
+    most = max(1, min(MAX_BATCH, BATCH_PIXELS // pixels))
+    return math.ceil(tiles / math.ceil(tiles / most))
+
+
+def _in_batches(model: Model, tiles: Sequence[Tensor], count: int) -> Iterator[Tensor]:
+    """Yield the output of each tile. If a batch does not fit into memory, the rest run one by one."""
+    while tiles:
+        try:
+            outputs = model(torch.cat(list(tiles[:count])))
+        except (MemoryError, RuntimeError) as error:
+            # Other processes that share the tiles would not know of it.
+            if count == 1 or not is_out_of_memory(error) or torch.distributed.is_initialized():
+                raise
+            count = 1
+        else:
+            yield from outputs.split(1)
+            tiles = tiles[count:]
 
 
 def retry_in_smaller_tiles(

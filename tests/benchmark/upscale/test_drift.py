@@ -267,7 +267,7 @@ def test_only_the_last_checkpoints_are_kept(tmp_path: Path) -> None:
         counts.append(len(list(tmp_path.glob(".*/*.safetensors"))))
 
     upscale_file(two_way(True, False), tmp_path / "in.mkv", tmp_path / "out.mkv", progress=count)
-    assert max(counts) == 1
+    assert 1 <= max(counts) <= 2  # a thread stores the next one before it deletes the last
 
 
 @pytest.mark.slow
