@@ -62,7 +62,9 @@ def reference_score(name: str) -> Callable[[Frame, Frame], float]:
 
         metric = pyiqa.create_metric(name.removesuffix("@y"), device="cpu", test_y_channel=True, color_space="ycbcr")
         return lambda output, gt: float(metric(output.tensor, gt.tensor))
-    distance = perceptual._load_dists(*paths, "cpu") if name == "dists@pyiqa" else perceptual.lpips_network("alex")
+    distance = (
+        perceptual._load_dists(paths[0], paths[1], "cpu") if name == "dists@pyiqa" else perceptual.lpips_network("alex")
+    )
     return lambda output, gt: float(distance(output.tensor, gt.tensor))
 
 

@@ -13,16 +13,9 @@ from oasis.core.progress import logger
 from oasis.core.provenance import dependencies
 from oasis.core.provenance.code_version import library_versions
 from oasis.core.runs.store import Store
-from oasis.score import legacy, provenance, registry, undefined_frames
+from oasis.score import legacy, provenance, registry
 from oasis.score.accepted_code import ACCEPTED_CODE
-from oasis.score.request import ClipJob, has_untagged_video
-
-_OUTDATED_FAILURES = ("which is not a valid score", "with constant luma", "cannot be averaged over clips")
-"""Parts of the reasons with which earlier versions failed a whole clip for one undefined frame."""
-_LEGACY_JOB_FIELDS = (
-    *("clip", "output", "others", "reference", "has_reference", "rendered", "lq", "lengths", "native", "scale"),
-    *("measures", "policy", "generated", "opencv", "regions", "device", "threads"),
-)
+from oasis.score.request import ClipJob
 
 
 class ScoreCache:
@@ -44,9 +37,9 @@ class ScoreCache:
         """Return the record of a metric for a clip whose files have `hashes`, or None. Nothing is written."""
         parts = self._key_parts(job, metric, hashes)
         key = runs.hash_of_values(**parts)
-        if (record := self.store.get(key)) is not None and not _is_outdated_failure(record["result"]):
+        if (record := self.store.get(key)) is not None:
             return record
-        for code in (code for code in legacy.CODE_HASHES if job.device == "cpu" or code not in legacy.WITH_TF32):
+        for code in legacy.code_hashes(job.device):
             record = self.store.get(legacy_key := runs.hash_of_values(**parts | {"code": code}))
             if record is not None and record["result"]["status"] == "ok":  # the alignment check was stricter
                 self._new_keys[legacy_key] = key
@@ -77,8 +70,7 @@ class ScoreCache:
         for custom in (custom for custom in job.own if custom.name == metric):
             if used is None or not custom.has_location_of(used) or dependencies.changed(used, self._state_of):
                 return True
-        has_guessed_matrix = "matrix" not in facts and has_untagged_video(job)
-        return has_guessed_matrix or undefined_frames.is_unchecked(reason) or _mistook_positions(job, metric, facts)
+        return legacy.is_outdated(job, metric, reason, facts)
 
     def adopt_legacy_records(self) -> None:
         """Rename the legacy records that `get` returned, and say why values of another version were not returned."""
@@ -110,22 +102,6 @@ def is_accepted(code: str) -> bool:
     return code[:12] in ACCEPTED_CODE.split()
 
 
-def _mistook_positions(job: ClipJob, metric: str, facts: Mapping[str, Any]) -> bool:
-    """Return whether a stored score, whose record has these `facts`, depends on taking positions for frame numbers.
-
-    Earlier versions did so in clips that lack frames. They got only plain means over all frames that exist right.
-    """
-    if not job.numbers or "frame_numbers" in facts:
-        return False
-    definition = registry.find(metric)
-    is_plain_mean = definition.single_frames and definition.needs != "input" and not registry.selects_frames(metric)
-    return not is_plain_mean or facts["frames"] < len(job.numbers)
-
-
-def _is_outdated_failure(result: Mapping[str, Any]) -> bool:
-    return result["status"] == "failed" and any(part in result.get("reason", "") for part in _OUTDATED_FAILURES)
-
-
 def _explain_missing(folder: Path, missing: Collection[tuple[str, str]], machine: Mapping[str, Any]) -> str:
     """Return what has changed since the scores.csv in a folder got its values for the `missing` clips and metrics."""
     try:
@@ -150,6 +126,6 @@ def _describe_settings(job: ClipJob) -> str:
     settings = (
         f"{field.name}={getattr(job, field.name)!r}"
         for field in fields(job)
-        if field.repr and (field.name in _LEGACY_JOB_FIELDS or getattr(job, field.name) != field.default)
+        if field.repr and (field.name in legacy.JOB_FIELDS or getattr(job, field.name) != field.default)
     )
     return f"ClipJob({', '.join(settings)})"

@@ -104,7 +104,7 @@ def is_identical(one: ScoreTable, two: ScoreTable, *, to_reference: bool = False
 def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, float]]:
     """Return how much worse the second result is, by metric and clip.
 
-    Metrics with a missing value are skipped. So is the infinite PSNR that legacy files may contain, which says nothing
+    Metrics with a missing value are skipped. So is the infinite PSNR that a score file may contain, which says nothing
     about the clip's other frames.
     """
     incomplete = {row.measure for row in (*one.rows, *two.rows) if row.value is None}
@@ -187,7 +187,7 @@ def _missing_values(pairs: list[tuple[Score, Score]]) -> Iterator[Reason]:
 
 
 def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
-    """Report clips that were scored on different pixels or frames. Legacy files record only the policy."""
+    """Report clips that were scored on different pixels or frames. Some files record only the policy."""
     recorded = (table.fingerprint.get("compared") for table in (one, two))
     parts: list[dict[str, Any]] = [part for part in recorded if isinstance(part, dict)]
     if len(parts) < 2:
@@ -195,7 +195,7 @@ def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason
             {row.clip: _NON_GEOMETRIC_PARTS.sub("", row.align).strip(";") or "whole" for row in table.rows}
             for table in (one, two)
         ]
-    first, second = parts  # "none": scored without a reference, by an earlier version
+    first, second = parts  # "none": scored without a reference
     pairs = {clip: (first[clip], second[clip]) for clip in first if clip in second}
     differing = {clip for clip, pair in pairs.items() if pair[0] != pair[1] and "none" not in pair}
     if differing:

@@ -1,20 +1,35 @@
-"""A clip that is decoded, hashed and sketched once, for the alignment check and for all outputs that it serves."""
+"""Clips that threads decode, hash and sketch ahead: once for the alignment check, the metrics and all outputs."""
 
+import collections
+import contextlib
 import functools
 import itertools
-from collections.abc import Iterator
+import math
+import threading
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import CancelledError
 from pathlib import Path
 from typing import NamedTuple
 
+from oasis.core.runs import limits
+from oasis.core.runs.threads import thread_pool
+from oasis.data import builtin, opencv
 from oasis.data.clips import HashingFrames
-from oasis.data.video.source import Info, clip_info, has_high_bit_depth
+from oasis.data.video.source import Info, clip_info, frame_arrays, has_high_bit_depth
 from oasis.data.video.upright import Pixels
-from oasis.score.align.inspection import FrameReader
 from oasis.score.align.lag import Sketch, SketchingFrames
+from oasis.score.align.policy import MATRICES, ClipSize
 
-Rgb = Pixels
 CACHED_BYTES = 100_000_000
-"""Bytes of a clip that stay in memory: enough for 36 frames of 1280x720."""
+"""Bytes at the beginning of a clip that stay in memory: enough for 36 frames of 1280x720."""
+FRAMES_AHEAD = 2
+"""Finished frames after the beginning that may wait for the metrics."""
+Mask = tuple[bool, ...] | None
+
+
+def decoding_threads(device: str) -> int:
+    """Return how many frames of a clip are decoded at a time. On a CPU, other jobs and the metrics need the cores."""
+    return min(2 if device == "cpu" else 8, limits.available_cpus())
 
 
 class Grid(NamedTuple):
@@ -25,79 +40,131 @@ class Grid(NamedTuple):
 
 
 class DecodedClip:
-    """A clip that can be iterated repeatedly in bounded memory.
+    """A clip that can be iterated repeatedly in bounded memory. Every reader gets the error of a damaged frame.
 
-    Its `beginning` stays in memory, which is the `whole` clip if it fits into `CACHED_BYTES`. Readers that take turns
-    frame by frame share the decoder that read the beginning. One that falls behind decodes the clip again.
+    Its `beginning` stays in memory, which is the `whole` clip if it fits into `CACHED_BYTES`. After that, `decode`
+    stays a few frames ahead of the fastest reader. One that falls behind decodes the clip again.
 
     Args:
         read: Decodes the frames.
-        grid: None for a clip that needs no sketch.
+        grid: The grid of its sketch.
         path: The file, unless the clip was made in memory.
-        length: The number of frames, if `read` gives only some of the file's.
+        length: The number of frames, unless that is the file's.
     """
 
     def __init__(
-        self, read: FrameReader, grid: Grid | None, path: Path | None = None, length: int | None = None
+        self,
+        read: Callable[[], Generator[Pixels, None, None]],
+        grid: Grid,
+        path: Path | None = None,
+        length: int | None = None,
     ) -> None:
-        self._read = read
-        self._path = path
-        self._length = length
-        self._sketching = grid and SketchingFrames(read(), scale=grid.scale, native=grid.native)
-        self._hashing = HashingFrames(self._sketching or read())
-        self._decoder = iter(self._hashing)
-        self._error: Exception | None = None
-        self.beginning: list[Rgb] = []
-        size = 0
-        for frame in self._decoder:
-            self.beginning.append(frame)
-            size += frame.nbytes
-            if size > CACHED_BYTES:
-                break
-        self.whole = size <= CACHED_BYTES
-        self._decoded = len(self.beginning)
-        self._latest: Rgb | None = None
-        self._sketch_of_beginning = self._sketching and self._sketching.sketch_so_far()
+        self._read, self._path, self._length = read, path, length
+        self._frames = read()
+        self._sketching = SketchingFrames(self._frames, scale=grid.scale, native=grid.native)
+        self._hashing = HashingFrames(self._sketching)
+        self._beginning: list[Pixels] = []
+        self._sketch_of_beginning: Sketch | None = None
+        self._recent = collections.deque[Pixels](maxlen=FRAMES_AHEAD + 1)
+        self._decoded = 0
+        self._wanted: float = 0
+        self._has_ended = False
+        self._error: BaseException | None = None
+        self._changed = threading.Condition()
 
-    def __call__(self) -> Iterator[Rgb]:
-        """Yield the frames from the first on."""
-        yield from self.beginning
-        number = len(self.beginning)
-        while number < self._decoded or self._decode_next():
-            if number < self._decoded - 1:
-                yield from itertools.islice(self._read(), number, None)
-                return
-            assert self._latest is not None
-            yield self._latest
-            number += 1
-
-    def _decode_next(self) -> bool:
-        """Return whether there was another frame. Every reader gets the error of a damaged one."""
-        if self._error:
-            raise self._error
+    def decode(self) -> None:
+        """Decode all frames, as the readers make room. This is the work of the clip's thread."""
         try:
-            self._latest = next(self._decoder)
-        except StopIteration:
-            return False
-        except Exception as error:
+            with contextlib.closing(self._frames):
+                for frame in self._hashing:
+                    self._add(frame)
+        except BaseException as error:  # the readers raise it
             self._error = error
-            raise
-        self._decoded += 1
-        return True
+        with self._changed:
+            self._has_ended = True
+            self._changed.notify_all()
+
+    def _add(self, frame: Pixels) -> None:
+        with self._changed:
+            (self._recent if self._sketch_of_beginning else self._beginning).append(frame)
+            self._decoded += 1
+            if not self._sketch_of_beginning and self._decoded * frame.nbytes > CACHED_BYTES:
+                self._sketch_of_beginning = self._sketching.sketch_so_far()
+            self._changed.notify_all()
+            self._wait_for(lambda: not self._sketch_of_beginning or self._decoded < self._wanted + FRAMES_AHEAD)
+            if self._error:
+                raise self._error
+
+    def _wait_for(self, condition: Callable[[], object], wanted: float = 0) -> None:
+        """Wait until a condition holds or the clip has ended. Raises the error that keeps it from holding."""
+        with self._changed:
+            if wanted > self._wanted:
+                self._wanted = wanted
+                self._changed.notify_all()
+            self._changed.wait_for(lambda: condition() or self._has_ended or self._error)
+            if self._error and not condition():
+                raise self._error
+
+    def close(self) -> None:
+        """End the decoding, and with an error every wait for it."""
+        with self._changed:
+            self._error = CancelledError()
+            self._changed.notify_all()
+
+    def __call__(self) -> Iterator[Pixels]:
+        """Yield the frames from the first on."""
+        number = 0
+        while (frame := self._in_memory(number)) is not None:
+            yield frame
+            number += 1
+        if number < self._decoded:
+            for position, frame in enumerate(self._read()):
+                if isinstance(self._error, CancelledError):
+                    raise self._error
+                if position >= number:
+                    yield frame
+
+    def _in_memory(self, number: int) -> Pixels | None:
+        with self._changed:
+            self._wait_for(lambda: number < self._decoded, wanted=number)
+            if number < len(self._beginning):
+                return self._beginning[number]
+            return self._recent[number - self._decoded] if 0 < self._decoded - number <= len(self._recent) else None
+
+    def beginning(self) -> Iterator[Pixels]:
+        """Return the frames that stay in memory."""
+        self._wait_for(lambda: self._sketch_of_beginning)
+        return iter(self._beginning)
+
+    @property
+    def whole(self) -> bool:
+        """Whether the beginning is all of the clip."""
+        self._wait_for(lambda: self._sketch_of_beginning)
+        return self._sketch_of_beginning is None
 
     def hashed(self) -> HashingFrames:
         """Decode the frames that nobody has read yet, and return the hash of all."""
-        while self._decode_next():
-            pass
+        self._wait_for(lambda: False, wanted=math.inf)
         return self._hashing
 
     def sketch(self, *, of_all_frames: bool) -> Sketch:
         """Return the sketch of the whole clip, or of its beginning."""
-        assert self._sketching and self._sketch_of_beginning
-        if not of_all_frames:
+        if not (of_all_frames or self.whole) and self._sketch_of_beginning:
             return self._sketch_of_beginning
         self.hashed()
         return self._sketching.sketch_so_far()
+
+    @property
+    def stated_size(self) -> ClipSize:
+        """The grid of its sketch, and the number of frames that the file states. It needs only the first frame."""
+        self._in_memory(0)
+        width, height = self._sketching.grid()
+        return ClipSize(frames=self._length or (self.info.frames if self.info else 0), height=height, width=width)
+
+    @property
+    def frames(self) -> int:
+        """The number of frames, as the file states it if the clip is larger than `CACHED_BYTES`."""
+        return len(self._beginning) if self.whole else self.stated_size.frames
 
     @functools.cached_property
     def info(self) -> Info | None:
@@ -107,9 +174,57 @@ class DecodedClip:
     @functools.cached_property
     def lost_depth(self) -> bool:
         """Whether the decoder returns 8 bits although the file has more."""
-        return self._path is not None and self.beginning[0].itemsize == 1 and has_high_bit_depth(self._path)
+        return self._path is not None and next(self()).itemsize == 1 and has_high_bit_depth(self._path)
 
-    @property
-    def frames(self) -> int:
-        """The number of frames, as the file states it if the clip is larger than `CACHED_BYTES`."""
-        return len(self.beginning) if self.whole or self.info is None else self._length or self.info.frames
+
+class Decoders(contextlib.ExitStack):
+    """Opens the clips of some jobs, from any thread, and ends their threads at the end of its block.
+
+    Args:
+        device: Where the metrics run.
+    """
+
+    def __init__(self, device: str) -> None:
+        super().__init__()
+        self._threads = decoding_threads(device)
+        self._shared: dict[object, DecodedClip] = {}
+        self._render = functools.cache(functools.partial(builtin.render_clip, degraded=False))
+        self._lock = threading.RLock()
+        self._is_open = True
+
+    def __exit__(self, *error: object) -> None:
+        with self._lock:
+            self._is_open = False
+            super().__exit__(None, None, None)
+
+    def open(self, path: Path, matrix: int | None, mask: Mask, grid: Grid, *, by_opencv: bool) -> DecodedClip:
+        """Return a clip with the frames in `mask`, or all if that is None. `matrix` is that of an untagged video."""
+        untagged = None if matrix is None else MATRICES[matrix]
+        if by_opencv:
+            opencv.load_opencv()  # now, because its import changes `sys.path` while the metrics import theirs
+
+        def read() -> Generator[Pixels, None, None]:
+            if by_opencv:
+                yield from itertools.compress(opencv.read_frames(path), mask or itertools.repeat(True))
+            else:
+                yield from frame_arrays(path, untagged=untagged, keep_depth=True, mask=mask, threads=self._threads)
+
+        length = None if mask is None else sum(mask)
+        return self._started((path, matrix, mask, grid, by_opencv), lambda: DecodedClip(read, grid, path, length))
+
+    def render(self, name: str) -> tuple[builtin.BuiltinClip, DecodedClip]:
+        """Return a built-in clip, and its ground truth."""
+        with self._lock:
+            rendered = self._render(name)
+        clip = DecodedClip(lambda: (frame for frame in rendered.hr), Grid(), length=len(rendered.hr))
+        return rendered, self._started(name, lambda: clip)
+
+    def _started(self, key: object, make: Callable[[], DecodedClip]) -> DecodedClip:
+        with self._lock:
+            if not self._is_open:
+                raise CancelledError
+            if key not in self._shared:
+                clip = self._shared[key] = make()
+                self.enter_context(thread_pool(1)).submit(clip.decode)
+                self.callback(clip.close)
+            return self._shared[key]

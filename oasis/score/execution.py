@@ -1,7 +1,6 @@
 """Execute a scoring plan: reuse cached results, compute the rest in workers, and cache each clip as it finishes."""
 
 import contextlib
-import functools
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -19,8 +18,7 @@ from oasis.core.runs import dist
 from oasis.core.runs.executor import LostJob
 from oasis.core.runs.store import log_cached
 from oasis.data.video import containers, folders
-from oasis.data.video.source import has_high_bit_depth
-from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary, workload
+from oasis.score import bit_depth, clip, legacy, listing, pairing, provenance, registry, summary, workload
 from oasis.score.align.matrix import describe_matrices
 from oasis.score.cache import ScoreCache
 from oasis.score.clip import ClipFacts, ClipScores
@@ -51,8 +49,8 @@ def run(
 ) -> ScoreOutcome:
     """Score a plan into `out`: scores.csv, clips.csv, summary.csv, frames.csv if `per_frame`, and rows/ to resume from.
 
-    A run that was stopped and started again writes the same bytes as one that was not; neither the number of workers
-    nor the engine changes them.
+    On a CPU, a run that was stopped and started again writes the same bytes as one that was not; neither the number of
+    workers nor the engine changes them.
     """
     return run_together([(plan, out)], workers=workers, engine=engine, per_frame=per_frame)[0]
 
@@ -204,7 +202,6 @@ class ScoreRun:
         except (OSError, ValueError):  # unreadable; scoring reports the reason
             return job.measures
         values: dict[str, Result] = {}
-        is_deep = functools.cache(lambda: _has_deep_clip(job))
         for name in job.measures:
             record = self.cache.get(job, name, self.hashes[job.clip])
             if record is None:
@@ -212,9 +209,7 @@ class ScoreRun:
             result = Result(**record["result"])
             if self.cache.is_stale(job, name, result.reason, record["facts"], result.dependencies):
                 continue
-            # Earlier versions rounded every clip to 8 bits and had no frame numbers. Their records lack these facts.
-            lacks_numbers = self.per_frame and job.numbers and "frame_numbers" not in record["facts"]
-            if not lacks_numbers and ("high_bit_depth" in record["facts"] or not is_deep()):
+            if not (self.per_frame and legacy.lacks_frame_numbers(job, record["facts"])):
                 values[name] = result
                 self.results[job.clip] = ClipScores(facts=ClipFacts(**record["facts"]), values=values)
         return tuple(name for name in job.measures if name not in values)
@@ -347,12 +342,6 @@ def _describe_gt_copies(scores: Sequence[Score]) -> Iterator[str]:
     copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
     if copies:
         yield f"{shorten_list(copies)}: the output is a pixel-identical copy of its ground truth"
-
-
-def _has_deep_clip(job: ClipJob) -> bool:
-    with contextlib.suppress(OSError, ValueError):
-        return any(has_high_bit_depth(path) for path in (job.output, job.reference, job.lq) if path)
-    return False
 
 
 def _paths_of_job(job: ClipJob) -> dict[str, Path | None]:

@@ -1,6 +1,21 @@
-"""The keys under which earlier versions cached scores."""
+"""The keys under which earlier versions cached scores, and which of those scores no longer hold."""
 
-CODE_HASHES = (  # perceptual, temporal, warping and DOVER; pixel; colour; boundary; seams; VMAF; custom metrics
+import contextlib
+from collections.abc import Mapping
+from typing import Any
+
+from oasis.data.video.source import has_high_bit_depth
+from oasis.score import registry, undefined_frames
+from oasis.score.request import ClipJob, has_untagged_video
+
+JOB_FIELDS = (
+    *("clip", "output", "others", "reference", "has_reference", "rendered", "lq", "lengths", "native", "scale"),
+    *("measures", "policy", "generated", "opencv", "regions", "device", "threads"),
+)
+"""The fields of a job that every key names. Later ones count only where they differ from their default."""
+_WHOLE_CLIP_FAILURES = ("which is not a valid score", "with constant luma", "cannot be averaged over clips")
+"""Parts of the reasons with which a clip failed for one undefined frame."""
+_CODE_HASHES = (  # perceptual, temporal, warping and DOVER; pixel; colour; boundary; seams; VMAF; custom metrics
     "45102ea6164ec0f78e20d4d63e69863cdc1c41123005f042fafcabd8a71da28d",  # 0adac6d
     "b4e7bcf9a3a0113cc872992acca49b02efe5f2da59fde95ea39f184c700b131e",
     "855fdadca98c2c6fbd3903d2acbbcac0fb13abe19f4b896344ebece01342ede6",
@@ -31,5 +46,35 @@ CODE_HASHES = (  # perceptual, temporal, warping and DOVER; pixel; colour; bound
     "ab20ba981e88a9ed4e9c49084a641df704a8a13d98ce97c729d02a0f13d8f82a",
 )
 """The code hashes in the keys of earlier commits, which computed today's values."""
-WITH_TF32 = CODE_HASHES[14:]
-"""Those of them that computed other values on a GPU."""
+
+
+def code_hashes(device: str) -> tuple[str, ...]:
+    """Return the hashes of the earlier code that computed today's values on a device. The last ones allowed TF32."""
+    return _CODE_HASHES if device == "cpu" else _CODE_HASHES[:14]
+
+
+def is_outdated(job: ClipJob, metric: str, reason: str, facts: Mapping[str, Any]) -> bool:
+    """Return whether the version that stored a score, with this `reason`, got this clip wrong.
+
+    The stored fields of `ClipFacts` tell the version: each was added with one of the corrections below.
+    """
+    if "matrix" in facts:
+        return False
+    left_out_any_frame = undefined_frames.count(reason) and undefined_frames.UNAVOIDABLE not in reason
+    if has_untagged_video(job) or left_out_any_frame or any(part in reason for part in _WHOLE_CLIP_FAILURES):
+        return True
+    if lacks_frame_numbers(job, facts):  # positions were taken for the numbers of the frames
+        definition = registry.find(metric)
+        is_plain_mean = definition.single_frames and definition.needs != "input" and not registry.selects_frames(metric)
+        if not is_plain_mean or facts["frames"] < len(job.numbers):
+            return True
+    with contextlib.suppress(OSError, ValueError):  # every clip was rounded to 8 bits
+        return "high_bit_depth" not in facts and any(
+            map(has_high_bit_depth, filter(None, (job.output, job.reference, job.lq)))
+        )
+    return False
+
+
+def lacks_frame_numbers(job: ClipJob, facts: Mapping[str, Any]) -> bool:
+    """Return whether a stored score of a clip with gaps cannot say to which frames its values belong."""
+    return bool(job.numbers) and "frame_numbers" not in facts

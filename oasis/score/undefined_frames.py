@@ -8,14 +8,14 @@ from oasis.core.runs.formatting import format_ranges, runs_of
 
 MAX_RANGES = 20
 """The number of frame ranges that a note lists; frames.csv shows which frames were scored."""
-_UNAVOIDABLE = "as for the ground truth or input"
+UNAVOIDABLE = "as for the ground truth or input"
 
 
 def describe(metric: str, causes: Mapping[int, str], selected: int) -> str:
     """Return the note on frames that are left out, with their `causes` by number; "" if there are none."""
     if not causes:
         return ""
-    return f"{_list_frames(metric, causes)}, {_UNAVOIDABLE}: {len(causes)} of {selected} frames left out"
+    return f"{_list_frames(metric, causes)}, {UNAVOIDABLE}: {len(causes)} of {selected} frames left out"
 
 
 def describe_ruined(metric: str, causes: Mapping[int, str], *, has_source: bool) -> str:
@@ -32,11 +32,6 @@ def _list_frames(metric: str, causes: Mapping[int, str]) -> str:
     noun = "frames" if len(causes) > 1 else "frame"
     cause = ", or ".join(list(dict.fromkeys(causes.values()))[:3])
     return f"{metric} is undefined for {noun} {listed} ({cause})"
-
-
-def is_unchecked(reason: str) -> bool:
-    """Return whether a stored score is of an earlier version, which left frames out whatever the cause was."""
-    return count(reason) > 0 and _UNAVOIDABLE not in reason
 
 
 def count(reason: str) -> int:

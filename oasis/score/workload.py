@@ -13,7 +13,7 @@ from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs, Res
 from oasis.data.video.source import clip_info
 from oasis.score import clip, decoded, registry
 from oasis.score.clip import ClipScores, Scoring
-from oasis.score.metrics import costs
+from oasis.score.metrics import costs, loading
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob
 
@@ -21,19 +21,18 @@ T = TypeVar("T")
 NumberedJob = tuple[int, ClipJob]
 MAX_TOGETHER = 8
 """The most outputs that one job scores. More gain little, and an interruption would lose more."""
-_CPU_FAMILIES = ("niqe", "nrqm", "pi", "brisque")
 _GPU_BYTES_PER_PIXEL = {"dists": 1520, "lpips": 270, "lpips@vgg": 2500, "clipiqa": 240, "musiq": 470}
 """Traced on tensors without values, up to 4K. On a GPU these networks take whole frames, not strips as on a CPU."""
 _OUTPUT_BYTES_PER_PIXEL = 80
 """What an output keeps while others have their turn: its sketches for the alignment check, and two frames."""
+_QUEUED_FRAMES = 12
+"""The frames of a clip between its decoders and the metrics, with their copies in batches."""
 _loaded_weights: set[str] = set()
 
 
 def uses_gpu(metric: str, device: str) -> bool:
-    """Return whether a metric computes on a GPU. Of the built-in ones, only neural networks do."""
-    if device == "cpu" or registry.find_custom(metric):
-        return device != "cpu"
-    return bool(registry.find(metric).weights) and metric.partition("@")[0] not in _CPU_FAMILIES
+    """Return whether a metric computes on a GPU."""
+    return device != "cpu" and not registry.find(metric).cpu_only
 
 
 def split_by_device(metrics: Sequence[str], device: str) -> list[tuple[str, ...]]:
@@ -47,11 +46,12 @@ def needs_of(
 ) -> Needs:
     """Estimate what a group from `split_by_device` needs for some `outputs` of `size` (frames, height, width)."""
     frames, height, width = size
-    clips = (outputs + has_gt) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
+    in_queues = 3 * height * width * (2 * decoded.decoding_threads(device) + _QUEUED_FRAMES)
+    clips = (outputs + has_gt) * min(decoded.CACHED_BYTES + in_queues, 3 * frames * height * width)
     clips += (outputs - 1) * _OUTPUT_BYTES_PER_PIXEL * height * width
     resident = [costs.memory(name, 1, 1, 1) for name in metrics]
     temporary = [costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True)]
-    temporary += [_gpu_bytes_per_pixel(name) * height * width for name in metrics if uses_gpu(name, device)]
+    temporary += [outputs * _gpu_bytes_per_pixel(name) * height * width for name in metrics if uses_gpu(name, device)]
     working = sum(resident) + max(temporary, default=0)  # the metrics take turns on each frame
     working += sum(costs.memory_for_others(name, *size, outputs - 1) for name in metrics)
     if any(uses_gpu(name, device) for name in metrics):
@@ -83,7 +83,7 @@ def split_evenly(items: Sequence[T], most: int) -> list[Sequence[T]]:
 
 
 def _gpu_bytes_per_pixel(metric: str) -> int:
-    of_family = _GPU_BYTES_PER_PIXEL.get(metric.partition("@")[0], 0)
+    of_family = _GPU_BYTES_PER_PIXEL.get(metric.partition("@")[0], 100)
     return _GPU_BYTES_PER_PIXEL.get(registry.split_name(metric).base, of_family)
 
 
@@ -107,9 +107,7 @@ def _make_room_for(weights: set[str]) -> None:
 
 def release_networks() -> None:
     """Free the networks that metrics keep loaded in this process."""
-    from oasis.score.metrics import perceptual  # slow to import, and not needed for PSNR and SSIM
-
-    perceptual.release_networks()
+    loading.release_networks()
     _loaded_weights.clear()
 
 

@@ -29,8 +29,8 @@ from oasis.train import objects
 from oasis.train.stages import FAMILIES, CropSize, check_batch_sizes
 from oasis.train.videos import Frames, LazyVideo, check_crop_sizes, holds_crops, read_videos, reduce_by_2
 
-Estimate = Callable[[Tensor, Tensor], np.ndarray]
-"""Two frames "1 3 h w" in [0, 1] to the flow "h w 2" (dx, dy) in pixels of the first."""
+Estimate = Callable[..., Tensor]
+"""Two frames "1 3 h w" in [0, 1] to their flows (dx, dy) in pixels, as `flow.Raft` gives them."""
 BUILTIN_PATHS = 3  # camera paths over each built-in training clip, beside the one that users see
 BUILTIN_SHAPE = (33, 256, 384)
 """Frames, rows and columns of the built-in training clips."""
@@ -64,8 +64,8 @@ def mirror_motion(motion: Motion) -> Motion:
 
 
 def _estimate_motion(first: Tensor, second: Tensor, estimate: Estimate) -> tuple[Tensor, Tensor]:
-    forward, backward = estimate(first, second), estimate(second, first)
-    return torch.from_numpy(forward), torch.from_numpy(~occlusion_mask(forward, backward))
+    forward, backward = estimate(first, second, both_ways=True)
+    return forward.cpu(), ~occlusion_mask(forward, backward).cpu()
 
 
 class CropPair(NamedTuple):

@@ -23,7 +23,7 @@ def no_alignment_check() -> Iterator[None]:
         return Inspection(output=first.size, reference=second.size, degraded=degraded)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("oasis.score.clip.measure_alignment", find_nothing)
+        patch.setattr("oasis.score.alignment.measure_alignment", find_nothing)
         yield
 
 

@@ -194,7 +194,7 @@ def test_methods_share_one_decoding_for_checks_scores_and_previews(monkeypatch):
         decoded.append(path)
         return frame_arrays(path, **options)
 
-    monkeypatch.setattr("oasis.score.clip.frame_arrays", decode)
+    monkeypatch.setattr("oasis.score.decoded.frame_arrays", decode)
     monkeypatch.setattr(previews, "frame_arrays", decode)
     assert [score for score in scores(run(methods)) if score[0] == "two"] == alone
     assert len(decoded) == len(set(decoded)) == 3 * (3 + 1)
@@ -218,7 +218,7 @@ def test_an_output_that_loses_its_job_fails_only_its_own_row(monkeypatch):
             raise MemoryError
         return frame_arrays(path, **options)
 
-    monkeypatch.setattr("oasis.score.clip.frame_arrays", decode)
+    monkeypatch.setattr("oasis.score.decoded.frame_arrays", decode)
     result = run(methods)
     rows = result.rows.scores.query("status == 'ok'")[["method", "clip", "measure", "value"]]
     assert sorted(rows.itertuples(index=False, name=None)) == expected

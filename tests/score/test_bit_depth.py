@@ -165,7 +165,8 @@ def test_only_rounded_records_of_earlier_versions_are_measured_again(is_deep, tm
     measured = mean(*paths, out=tmp_path / "scores")
     (path,) = (tmp_path / "scores" / "rows").glob("*.json")
     record = Store(path.parent).get(path.stem)
-    del record["facts"]["high_bit_depth"]
+    for later in ("high_bit_depth", "frame_numbers", "matrix"):
+        del record["facts"][later]
     record["result"]["value"] = 1.0
     Store(path.parent).put(path.stem, record)
     assert mean(*paths, out=tmp_path / "scores") == (measured if is_deep else 1.0)

@@ -59,7 +59,7 @@ def flicker(numbers: Sequence[int]) -> float:
 
 def scores(output: Path, metrics: Sequence[str], **options) -> dict:
     (job,) = plan(ScoreRequest(outputs=output, metrics=",".join(metrics), **options)).jobs
-    return clip_scoring.score_clip(job).values
+    return clip_scoring.score_together([clip_scoring.Scoring(job)])[0].values
 
 
 @pytest.fixture(autouse=True)
@@ -144,7 +144,7 @@ def test_only_stored_scores_that_took_positions_for_numbers_are_computed_again(t
     store = Store(out / "rows")
     for path in (out / "rows").iterdir():
         record = store.get(path.stem)
-        del record["facts"]["frame_numbers"]
+        del record["facts"]["frame_numbers"], record["facts"]["matrix"]
         store.put(path.stem, record)
     (job,) = execution.ScoreRun(planned, out, per_frame=False).load_cached()
     assert job.measures == ("sharpness@laplacian-every20",)

@@ -104,11 +104,11 @@ def test_a_clip_that_a_metric_cannot_score_is_not_decoded_again(
     (first, rows), failed = scored(pairs, tmp_path, metrics=metrics, lq=pairs / "lq"), {"colour@drift", "lpips@alex"}
     assert {row.measure for row in rows if row.status != "ok"} == failed and not first.complete
     with monkeypatch.context() as patched:
-        patched.setattr("oasis.score.clip.frame_arrays", lambda path, **_: pytest.fail(f"{path} is decoded"))
+        patched.setattr("oasis.score.decoded.frame_arrays", lambda path, **_: pytest.fail(f"{path} is decoded"))
         assert scored(pairs, tmp_path, metrics=metrics, lq=pairs / "lq") == (first, rows)
     with monkeypatch.context() as patched:
         patched.setattr(
-            "oasis.score.clip.frame_arrays", lambda path, **_: 1 / 0
+            "oasis.score.decoded.frame_arrays", lambda path, **_: 1 / 0
         )  # an error of the program, which may be gone
         _, lost = scored(pairs, tmp_path, metrics="ssim@y")
     assert [row.status for row in lost + scored(pairs, tmp_path, metrics="ssim@y")[1]] == ["failed"] * 3 + ["ok"] * 3
@@ -419,7 +419,7 @@ def test_clips_larger_than_memory_are_decoded_once(
     if late:
         frames = list(frame_tensors(root / "gt" / "000.mkv"))
         write_clip(root / "outputs" / "000.mkv", [*frames[:2], *(frame.flip(1) for frame in frames[2:])], 25)
-    monkeypatch.setattr("oasis.score.clip.frame_arrays", frame_arrays)
+    monkeypatch.setattr("oasis.score.decoded.frame_arrays", frame_arrays)
     monkeypatch.setattr("oasis.score.decoded.CACHED_BYTES", 96 * 128 * 3)
     _, rows = scored(root, tmp_path / "out", lq=root / "lq")
     same = [row for row in rows if row.clip != "000" or not late]

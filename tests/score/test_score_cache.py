@@ -102,9 +102,7 @@ def test_a_legacy_record_is_not_used_for_anything_else(tmp_path: Path, monkeypat
 
 @pytest.mark.parametrize(("reason", "is_kept"), [("nan, which is not a valid score", False), ("too small", True)])
 def test_a_clip_that_failed_for_one_undefined_frame_is_scored_again(tmp_path: Path, reason, is_kept) -> None:
-    cache = ScoreCache(tmp_path, MACHINE, {})
-    cache.put(JOB, "psnr@y", HASHES, {"result": {"status": "failed", "reason": reason}})
-    assert (cache.get(JOB, "psnr@y", HASHES) is not None) == is_kept
+    assert ScoreCache(tmp_path, MACHINE, {}).is_stale(JOB, "psnr@y", reason, {"frames": 3}, None) != is_kept
 
 
 def test_legacy_refusals_and_values_computed_with_tf32_are_not_reused(tmp_path: Path) -> None:

@@ -1,5 +1,9 @@
 """Outputs of one clip that are scored together share work, but never values or failures."""
 
+import itertools
+import pkgutil
+import threading
+import time
 from collections import Counter
 from dataclasses import replace
 from unittest import mock
@@ -11,14 +15,20 @@ from PIL import Image
 
 import oasis
 from oasis.data import builtin
+from oasis.data.video import stills
 from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights
-from oasis.score import clip, decoded
-from oasis.score.metrics import flow, lpips_features, perceptual
+from oasis.score import clip, decoded, pipeline
+from oasis.score.metrics import flow, lpips_features, perceptual, pixel
+from oasis.score.metrics.meter import Frame, Framewise, Setting
 from oasis.score.request import ScoreRequest, plan
 
 FRAMES = 7
 METRICS = "psnr,ssim,lpips,tlp@stablevsr,tof@farneback,ewarp_excess@dis-full-occ-x1000,flicker@vbench"
+ON_A_GPU = (
+    *("psnr", "psnr@y-rounded", "ssim", "ssim@pyiqa", "ssim@torchmetrics", "lpips@alex-first2", "tlp@stablevsr"),
+    *("flicker@vbench", "sharpness", "colour@shift", "seams@chunk", "boundary@tile-32x32"),
+)
 
 
 def write(folder, frames):
@@ -52,7 +62,7 @@ def together(jobs):
 
 
 def assert_as_alone(jobs, scores):
-    assert repr(scores) == repr([clip.score_clip(job) for job in jobs])  # NaN equals nothing
+    assert repr(scores) == repr([together([job])[0] for job in jobs])  # NaN equals nothing
 
 
 @pytest.mark.slow
@@ -62,7 +72,7 @@ def test_the_work_on_the_ground_truth_is_done_once_and_changes_no_bit(gt, tmp_pa
     jobs = jobs_of(tmp_path, {f"m{bit}": gt ^ 2**bit for bit in range(3)}, METRICS)
     features = lpips_features.Lpips.features
     with (
-        mock.patch.object(clip, "frame_arrays", wraps=frame_arrays) as decodings,
+        mock.patch.object(decoded, "frame_arrays", wraps=frame_arrays) as decodings,
         mock.patch.object(lpips_features.Lpips, "features", autospec=True, side_effect=features) as passes,
         mock.patch.object(flow, "dis_flow", wraps=flow.dis_flow) as dis,
         mock.patch.object(flow, "farneback_flow", wraps=flow.farneback_flow) as farneback,
@@ -77,19 +87,94 @@ def test_the_work_on_the_ground_truth_is_done_once_and_changes_no_bit(gt, tmp_pa
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
-def test_a_gpu_shares_the_features_and_gives_the_values_of_the_cpu(gt, tmp_path, monkeypatch, published):
+def test_a_gpu_takes_the_outputs_as_a_batch_without_a_wait_and_gives_the_values_of_the_cpu(
+    gt, tmp_path, monkeypatch, published
+):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet", "vgg16", "dists")))
     monkeypatch.setattr("oasis.score.metrics.groups._failure_on_gpu", lambda *_: None)  # it would record the device
-    on_cpu = jobs_of(tmp_path, {"a": gt ^ 4, "b": gt ^ 8}, "lpips@alex-first1,dists@pyiqa-first1,tlp@stablevsr")
+    write(tmp_path / "lq/clip", gt[:, 2::4, 2::4])
+    metrics = f"{','.join(ON_A_GPU)},dists@pyiqa-first1"
+    on_cpu = jobs_of(tmp_path, {"a": gt ^ 4, "b": gt ^ 8}, metrics, lq=tmp_path / "lq")
     jobs = [replace(job, device="cuda") for job in on_cpu]
+    together(jobs)  # loads the networks and constants
+    add = pipeline._Output.add
+
+    def add_without_waiting(*arguments):
+        torch.cuda.set_sync_debug_mode("error")
+        add(*arguments)
+        torch.cuda.set_sync_debug_mode("default")
+
+    monkeypatch.setattr(pipeline._Output, "add", add_without_waiting)
     network = perceptual._load_dists(find_weights("dists"), find_weights("vgg16"), "cuda")
     with mock.patch.object(network, "forward_once", wraps=network.forward_once) as passes:
         scores = together(jobs)
-    assert passes.call_count == 2 + 1
-    assert_as_alone(jobs, scores)
+    assert [len(call.args[0]) for call in passes.call_args_list] == [2, 1]
     for ours, expected in zip(scores, together(on_cpu), strict=True):
         for name, result in ours.values.items():
             assert result.value == pytest.approx(expected.values[name].value, abs=1e-5, rel=1e-3), result
+
+
+@pytest.mark.parametrize("name", pixel.PROTOCOLS)
+def test_a_batch_has_the_values_of_its_frames(name):
+    frames = torch.randint(256, (4, 163, 170, 3), dtype=torch.uint8, generator=torch.Generator().manual_seed(0))
+    frames[1:] = frames[:1] ^ frames[1:] >> torch.tensor([2, 4, 6], dtype=torch.uint8).view(3, 1, 1, 1)
+    view, compare, options = pixel.PROTOCOLS[name]
+    alone = torch.cat([compare(view(frame), view(frames[:1]), **options) for frame in frames[1:].split(1)])
+    assert torch.allclose(compare(view(frames[1:]), view(frames[:1]), **options), alone, rtol=0, atol=1e-6)
+    assert alone.diff().min() > 0
+
+
+def test_a_value_from_the_device_that_is_not_a_number_withholds_the_mean():
+    values = iter(torch.tensor([1.0, torch.nan, 3.0]))
+    meter = Framewise({"psnr@y": lambda *_: next(values)}, Setting(clip="a", frames=3, height=1, width=1))
+    for _ in range(3):
+        meter.add(Frame(np.zeros((1, 1, 3), np.uint8)), None)
+    result = meter.result()["psnr@y"]
+    assert result.status == "failed" and "frame 1 " in result.reason
+
+
+@pytest.mark.usefixtures("cached_bytes")
+@pytest.mark.parametrize("error", [KeyboardInterrupt, MemoryError])
+@pytest.mark.parametrize("where", ["oasis.score.metrics.pixel.weighted_sum", "oasis.data.video.stills.decode_image"])
+def test_an_interruption_in_any_thread_reaches_the_caller_and_ends_all_threads(gt, tmp_path, monkeypatch, error, where):
+    jobs = jobs_of(tmp_path, {"first": gt ^ 1, "second": gt ^ 2}, "psnr")
+    calls, function, threads = itertools.count(), pkgutil.resolve_name(where), set(threading.enumerate())
+
+    def fail_later(*arguments):
+        if next(calls) >= 8:
+            raise error
+        return function(*arguments)
+
+    monkeypatch.setattr(where, fail_later)
+    with pytest.raises(error):
+        together(jobs)
+    assert not [thread for thread in set(threading.enumerate()) - threads if thread.name.startswith("oasis")]
+
+
+def test_the_decoders_stay_a_few_frames_ahead_of_the_metrics(tmp_path, monkeypatch):
+    frames = np.random.default_rng(0).integers(0, 250, (60, 16, 16, 3), dtype=np.uint8)
+    write(tmp_path / "gt/clip", frames)
+    (job,) = jobs_of(tmp_path, {"slow": frames + 1}, "psnr", align="as-is")
+    monkeypatch.setattr(decoded, "CACHED_BYTES", 1)
+    decodings, leads = mock.Mock(wraps=stills.decode_image), []
+    monkeypatch.setattr(stills, "decode_image", decodings)
+
+    def add(*_):
+        time.sleep(0.003)
+        leads.append(decodings.call_count / 2 - len(leads))
+
+    monkeypatch.setattr(pixel.PixelMeter, "add", add)
+    together([job])
+    assert len(leads) == 60 and 2 < max(leads) < 20
+
+
+def test_a_misaligned_output_is_not_scored_to_its_end(tmp_path, monkeypatch):
+    frames = np.random.default_rng(0).integers(0, 250, (200, 48, 48, 3), dtype=np.uint8)
+    write(tmp_path / "gt/clip", frames)
+    (job,) = jobs_of(tmp_path, {"flipped": frames[:, ::-1]}, "psnr")
+    monkeypatch.setattr(decoded, "CACHED_BYTES", 3 * frames[0].nbytes)
+    monkeypatch.setattr(pixel.PixelMeter, "add", add := mock.Mock(side_effect=lambda *_: time.sleep(0.05)))
+    assert together([job])[0].mismatch and add.call_count < 100
 
 
 @pytest.mark.slow

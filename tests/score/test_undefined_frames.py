@@ -180,7 +180,8 @@ def test_only_a_lack_of_memory_leaves_a_job(tmp_path):
     outputs = save(tmp_path / "outputs/a", pan(2, black=(0, 1))).parent
 
     def score(metrics, **options):
-        return clip.score_clip(plan(ScoreRequest(outputs=outputs, metrics=metrics, **options)).jobs[0])
+        (job,) = plan(ScoreRequest(outputs=outputs, metrics=metrics, **options)).jobs
+        return clip.score_together([clip.Scoring(job)])[0]
 
     scores = score(f"{source}:exits,sharpness")
     assert (scores.values["exits@own-blind"].status, scores.values["sharpness@laplacian"].value) == ("failed", 0)

@@ -116,7 +116,7 @@ def test_several_methods_are_scored_on_what_all_of_them_show(
     decoded: list[Path] = []
     decode = frame_arrays
     monkeypatch.setattr(
-        "oasis.score.clip.frame_arrays", lambda path, **options: decoded.append(path) or decode(path, **options)
+        "oasis.score.decoded.frame_arrays", lambda path, **options: decoded.append(path) or decode(path, **options)
     )
     assert score(results, gt, "--align", "common", "--out", tmp_path / "all") == 0
     times = Counter(path for path in decoded if results in path.parents)

@@ -183,9 +183,10 @@ def test_no_held_out_photograph_is_trained_on(monkeypatch: pytest.MonkeyPatch) -
     assert used and held and not used & held
 
 
-def by_dis(first: torch.Tensor, second: torch.Tensor) -> np.ndarray:
+def by_dis(first: torch.Tensor, second: torch.Tensor, both_ways: bool) -> torch.Tensor:
     """Another estimate in place of RAFT, whose weights a test cannot have."""
-    return flow.dis_flow(*((image[0].mean(0) * 255).byte().numpy() for image in (first, second)))
+    greys = [(image[0].mean(0) * 255).byte().numpy() for image in (first, second)]
+    return torch.from_numpy(np.stack([flow.dis_flow(*greys), flow.dis_flow(*greys[::-1])]))
 
 
 def difference(hr: torch.Tensor, motion: Motion) -> float:

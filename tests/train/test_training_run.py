@@ -258,7 +258,7 @@ def test_latents_and_motion_of_crops_are_computed_on_the_device(
 
     def raft(network: None, device: str) -> Any:
         used.append(device)
-        return lambda first, second: np.zeros((48, 48, 2), np.float32)
+        return lambda first, second, both_ways: torch.zeros(2, 48, 48, 2)
 
     monkeypatch.setattr("torch.cuda.is_available", lambda: True)
     monkeypatch.setattr("oasis.train.encoder.read_encoder", lambda path, config: Encoder())

@@ -16,6 +16,7 @@ from typing import Any
 from oasis.core.observer import file_access, native_files, variables
 from oasis.core.observer.patching import patched
 from oasis.core.provenance import code_version, dependencies
+from oasis.core.runs.threads import is_background_thread
 
 _TRACKED = ("torch", "numpy")
 """Packages whose versions every stored result records, and whose own variables are no settings of the user's code."""
@@ -166,7 +167,7 @@ def _reader(*, through_tracked: bool) -> str:
     Calls through the standard library count, and with `through_tracked` also those through torch and NumPy.
     A search for plugins does not, because it reads the metadata of every installed package.
     """
-    if _in_our_import.get():
+    if _in_our_import.get() or is_background_thread():
         return ""
     for name in _calling_files():
         if _METADATA.search(name):

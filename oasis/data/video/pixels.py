@@ -41,13 +41,14 @@ def shrink_by_area(image: NDArray[Any], height: int, width: int) -> Float[ndarra
     """Return means over equal areas, as OpenCV's INTER_AREA, not rounded; float64 for float64, float32 for all else."""
     precision: type[Any] = np.float64 if image.dtype == np.float64 else np.float32
     rows, columns = (
-        _area_weights(*sides).astype(precision) for sides in zip(image.shape, (height, width), strict=False)
+        area_weights(*sides).astype(precision) for sides in zip(image.shape, (height, width), strict=False)
     )
     shrunk_rows = np.tensordot(rows, image.astype(precision, copy=False), axes=1)
     return np.moveaxis(np.tensordot(columns, shrunk_rows, axes=(1, 1)), 0, 1)
 
 
-def _area_weights(old: int, new: int) -> Float[ndarray, "new old"]:
+def area_weights(old: int, new: int) -> Float[ndarray, "new old"]:
+    """Return the weight of each of `old` pixels in the means over `new` equal parts of a side."""
     edges = np.linspace(0, old, new + 1)[:, None]
     pixels = np.arange(old)
     return np.clip(np.minimum(edges[1:], pixels + 1) - np.maximum(edges[:-1], pixels), 0, 1) * (new / old)

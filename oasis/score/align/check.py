@@ -121,7 +121,12 @@ def _mismatches_in_time(inspection: Inspection, policy: Policy) -> Iterator[str]
     """Yield temporal offsets that the policy does not resolve, and spatial shifts that change over time."""
     start = policy.frames.start if policy.frames else 0
     compared = _compared_outputs(policy, inspection.output.frames)
-    if inspection.runs:
+    if inspection.rate:
+        yield (
+            f"both span the same time, with {inspection.rate:.2g} output frames for each reference frame; keep only "
+            "the frames that correspond"
+        )
+    elif inspection.runs:
         out_of_sync = (run for run in inspection.runs if run.lag != start)
         if any(min(run.last + 1, compared.stop) - max(run.first, compared.start) > 1 for run in out_of_sync):
             yield f"{inspection.jumps}, so the frames do not correspond (one was repeated or dropped)"
@@ -142,6 +147,8 @@ def suggest_policy(inspection: Inspection, stated: Matrix = UNSTATED) -> Policy 
         first = inspection.runs[0]
         if 2 * (first.last + 1) >= inspection.output.frames:  # long enough to represent the clip
             policy = replace(policy, frames=Frames(start=first.lag, count=first.last + 1 - max(0, -first.lag)))
+    if any(_mismatches_in_time(replace(inspection, move=None), _resolve_common(policy, inspection))):
+        return None  # `as-is` would compare other moments
     if mismatches(inspection, _resolve_common(policy, inspection)):
         policy = replace(policy, as_is=True)
     return None if mismatches(inspection, _resolve_common(policy, inspection)) else policy

@@ -52,6 +52,7 @@ class Inspection:
         colour: The colour fit, or None if the clips are not registered or too small.
         runs: The segments with a constant lag, if there are several.
         move: A change of the spatial shift over time, or None.
+        rate: The output frames per reference frame, if the clips span the same time at different frame rates.
     """
 
     output: ClipSize
@@ -63,6 +64,7 @@ class Inspection:
     colour: ColourFit | None = None
     runs: tuple[Run, ...] = ()
     move: Move | None = None
+    rate: float | None = None
 
     @property
     def registered(self) -> bool:
@@ -136,6 +138,7 @@ def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, 
         colour=_compare_colours(best, degraded),
         runs=tuple(runs) if len(runs) > 1 else (),
         move=_find_move(best, degraded) if len(runs) < 2 else None,
+        rate=lag.find_rate(best.output, best.reference, best.placement or best.usual[0]),
     )
 
 

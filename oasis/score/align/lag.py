@@ -88,7 +88,7 @@ class SketchingFrames:
             # Green carries most of the luma, and needs no copy if frames are stored in planes.
             self._thumbnails.append(_thumbnail(rounded[..., 1], _shrink_factor(*self._sides)))
             if number % self._stride == 0:
-                self._samples[number] = _sampled_frame(rounded, *self._grid())
+                self._samples[number] = _sampled_frame(rounded, *self.grid())
                 if len(self._samples) > 2 * _SAMPLED_FRAMES:
                     self._stride *= 2
                     self._samples = {
@@ -105,7 +105,7 @@ class SketchingFrames:
         """Return the sketch of the frames that were yielded. Raises UserError if there are none."""
         if not self._thumbnails:
             raise UserError("a clip without frames cannot be aligned")
-        width, height = self._grid()
+        width, height = self.grid()
         rows, columns = self._sides
         factor = _shrink_factor(rows, columns)
         colour_factor = _colour_factor(rows, columns)
@@ -117,7 +117,8 @@ class SketchingFrames:
             samples=dict(self._samples),
         )
 
-    def _grid(self) -> tuple[int, int]:
+    def grid(self) -> tuple[int, int]:
+        """Return the width and height of the comparison grid, once a frame was yielded."""
         return self._native or (self._sides[1] * self._scale, self._sides[0] * self._scale)
 
 
@@ -179,6 +180,18 @@ def find_lag(output: Sketch, reference: Sketch, placement: Placement) -> Lag | N
         best = 0
     is_clear = bool(others) and all(curve[lag] + _ROUNDING_ERROR >= bound for lag in others)
     return Lag(best, curve[best], is_clear)
+
+
+def find_rate(output: Sketch, reference: Sketch, placement: Placement) -> float | None:
+    """Return the output frames per reference frame, if clips of very different lengths span the same time."""
+    rate = output.size.frames / reference.size.frames
+    if max(rate, 1 / rate) < _ERROR_RATIO or (cells := _common_cells(output, reference, placement)) is None:
+        return None
+    shorter, longer = sorted(cells, key=len)
+    stretched = longer[-(-np.arange(len(shorter)) * len(longer) // len(shorter))]
+    starts = range(len(longer) - len(shorter) + 1)
+    least = min(np.mean(_squares_at_lag(shorter, longer, start)[1]) for start in starts)
+    return rate if _ERROR_RATIO * (np.mean((stretched - shorter) ** 2) + _ROUNDING_ERROR) < least else None
 
 
 class Run(NamedTuple):

@@ -5,11 +5,6 @@ import re
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
-import numpy as np
-from jaxtyping import UInt8
-from numpy import ndarray
-
-from oasis.data.video import pixels
 from oasis.errors import UserError
 
 GRAMMAR = (
@@ -137,15 +132,6 @@ class Fit:
     def width(self) -> int:
         """The number of compared columns."""
         return self.output_region[1].stop - self.output_region[1].start
-
-    def output(self, frame: UInt8[ndarray, "y x 3"]) -> UInt8[ndarray, "h w 3"]:
-        """Return the compared part of an output frame."""
-        whole = pixels.resize_like_opencv(frame, self.resize.height, self.resize.width) if self.resize else frame
-        return np.ascontiguousarray(whole[self.output_region])
-
-    def reference(self, frame: UInt8[ndarray, "y x 3"]) -> UInt8[ndarray, "h w 3"]:
-        """Return the compared part of a reference frame. Requires that the reference is used."""
-        return np.ascontiguousarray(frame[self.reference_region])
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -8,22 +8,20 @@ import contextlib
 import functools
 import itertools
 import math
-import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
-from unittest import mock
 
 import numpy as np
+import torch
 from jaxtyping import Float32, Float64
 from numpy import ndarray
 from numpy.typing import NDArray
+from torch import Tensor
 from tqdm import tqdm
 
 from oasis.core.runs import dist
 from oasis.core.runs.executor import LostJob
 from oasis.core.runs.user_code import describe_bug
-from oasis.data import opencv
-from oasis.data.video import pixels
 from oasis.errors import UserError, one_line
 from oasis.score import clip
 from oasis.score.metrics import pixel
@@ -55,10 +53,8 @@ class TriedClip:
 def try_clips(plan: Plan, workers: int, **changes: object) -> list[TriedClip]:
     """Score the clips of a plan by every protocol, in the plan's order; `changes` are fields of its jobs."""
     jobs = [replace(job, measures=(), **changes) for job in plan.jobs]  # type: ignore[arg-type]
-    # Limit the workers to one BLAS thread, because a second one slows down small products.
-    with mock.patch.dict(os.environ, OPENBLAS_NUM_THREADS=os.environ.get("OPENBLAS_NUM_THREADS", "1")):
-        results = dist.run_jobs(try_clip, jobs, workers=max(1, min(workers, len(jobs))))
-        tried = dict(tqdm(results, desc="trying protocols", total=len(jobs), unit="clip", disable=None, leave=False))
+    results = dist.run_jobs(try_clip, jobs, workers=max(1, min(workers, len(jobs))))
+    tried = dict(tqdm(results, desc="trying protocols", total=len(jobs), unit="clip", disable=None, leave=False))
     return [
         TriedClip(clip=jobs[index].clip, problem=str(result)) if isinstance(result, LostJob) else result
         for index, result in sorted(tried.items())
@@ -77,9 +73,7 @@ def try_clip(job: ClipJob) -> TriedClip:
     return TriedClip(clip=job.clip, scores=scores, frames=len(scores["psnr@rgb"]), lacks_frames=bool(setting.numbers))
 
 
-def _score_pairs(
-    setting: Setting, pairs: Iterator[tuple[Frame, Frame]]
-) -> dict[str, Float64[ndarray, "frames borders"]]:
+def _score_pairs(setting: Setting, pairs: Iterator[tuple[Frame, ...]]) -> dict[str, Float64[ndarray, "frames borders"]]:
     suits_tecogan = setting.frames >= 5 and min(setting.height, setting.width) >= 48
     tecogan = {name: pixel.make([name], setting) for name in TECOGAN if suits_tecogan}
     by_frame = []
@@ -107,13 +101,14 @@ def score_frame(output: Frame, reference: Frame) -> Scores:
     moments = _means_inside(products)
     scores = _all_ssim(output, reference)
     for name in PROTOCOLS:
-        view, compare, options = pixel.PROTOCOLS[name]
+        _, compare, options = pixel.PROTOCOLS[name]
         if compare is not pixel.psnr:
             continue
-        if view(output) is output.rgb:
+        if _shared_part(name) == _shared_part("psnr@rgb"):
             squares = _combine(moments, options.get("weights"))
         else:
-            difference = np.subtract(view(output), view(reference), dtype=np.float32)
+            views = (view[0].numpy() for view in _views(name, output, reference))
+            difference = np.subtract(*views, dtype=np.float32)
             squares = _means_inside(np.atleast_3d(difference * difference)).mean(axis=1)
         scores[name] = psnr_from_mse(squares / 255**2 + options.get("eps", 0), data_range=1)
     return scores
@@ -160,34 +155,26 @@ def _ssim_of_one_window(names: list[str], output: Frame, reference: Frame) -> Sc
     """Return SSIM by protocols that share a view and a window."""
     variants = [pixel.PROTOCOLS[name].options for name in names]
     shared = {name: value for name, value in variants[0].items() if name in ("taps", "beyond")}
-    output_view, gt_view = map(pixel.PROTOCOLS[names[0]].view, (output, reference))
-    stripes = pixel.ssim_stripes(output_view, gt_view, variants, **shared, blur=_filter())
-    products = ([luminance * contrast for contrast in contrasts] for luminance, contrasts in stripes)
+    output_view, gt_view = _views(names[0], output, reference)
+    strips = pixel.ssim_strips(output_view, gt_view, variants, **shared)
+    products = ([luminance * contrast for contrast in contrasts] for luminance, contrasts in strips)
     results: Scores = {}
     for name, parts in zip(names, zip(*products, strict=True), strict=True):
-        scores = _means_inside(np.moveaxis(np.concatenate(parts, axis=1), 0, -1)).mean(axis=1)
+        scores = _means_inside(torch.cat(parts, dim=1)[:, :, 0].numpy()).mean(axis=1)
         # With padding, cropping first would move the padded edge, so one map cannot give the cropped scores.
         results[name] = np.where(np.array(BORDERS) > 0, math.nan, scores) if "beyond" in shared else scores
     return results
 
 
-def _shared_part(name: str) -> tuple[int, int, str]:
+def _views(name: str, *frames: Frame) -> list[Tensor]:
+    return [pixel.PROTOCOLS[name].view(pixel.as_defined(name, frame).pixels) for frame in frames]
+
+
+def _shared_part(name: str) -> tuple[int, bool, int, str]:
     view, _, options = pixel.PROTOCOLS[name]
-    return id(view), len(options.get("taps", pixel.GAUSSIAN_WINDOW)), options.get("beyond", "")
-
-
-@functools.cache
-def _filter() -> Callable[[Float32[ndarray, "n c h w"], NDArray[np.float64]], Float32[ndarray, "n c v u"]]:
-    """Return OpenCV's faster equivalent of `pixels.filter_rows_and_columns` if available, else that function."""
-    try:
-        cv2 = opencv.load_opencv()
-    except opencv.OpenCVMissing:
-        return pixels.filter_rows_and_columns
-
-    def apply(images: ndarray, taps: NDArray[np.float64]) -> ndarray:
-        whole, reach = np.empty(images.shape, np.float32), len(taps) // 2
-        for index in np.ndindex(images.shape[:2]):
-            cv2.sepFilter2D(images[index], -1, taps, taps, dst=whole[index])
-        return whole[..., reach:-reach, reach:-reach]
-
-    return apply
+    return (
+        id(view),
+        name.endswith("@vsreval"),
+        len(options.get("taps", pixel.GAUSSIAN_WINDOW)),
+        options.get("beyond", ""),
+    )

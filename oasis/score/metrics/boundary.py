@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
-from jaxtyping import Bool, Float, Shaped
+import torch
+from jaxtyping import Bool, Float
 from numpy import ndarray
+from torch import Tensor
 
 from oasis.score.metrics.meter import Frame, Result, Setting, Unavailable, known
 from oasis.score.registry import boundary_sizes
@@ -33,17 +35,18 @@ class BoundaryMeter:
             for name in names
         }
         self._axes = {axis for masks in self._masks.values() for axis in masks}
-        self._errors = [np.zeros(length - 1) for length in (setting.frames, setting.height, setting.width)]
-        self._before: Shaped[ndarray, "h w 3"] | None = None
+        lengths = setting.frames, setting.height, setting.width
+        self._errors = [torch.zeros(length - 1, dtype=torch.float64, device=setting.device) for length in lengths]
+        self._before: Float[Tensor, "h w 3"] | None = None
         self._index = 0
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Add the next frame. Raises ValueError if there is no reference."""
-        error = output.signed - known(reference).signed
+        error = output.pixels[0].float() - known(reference).pixels[0]
         if 0 in self._axes and self._before is not None:
-            self._errors[0][self._index - 1] = np.abs(error - self._before).mean()
+            self._errors[0][self._index - 1] = (error - self._before).abs_().mean(dtype=torch.float64)
         for axis in self._axes - {0}:
-            self._errors[axis] += np.abs(np.diff(error, axis=axis - 1)).mean(axis=(2 - axis, 2))
+            self._errors[axis] += error.diff(dim=axis - 1).abs_().mean(dim=(2 - axis, 2), dtype=torch.float64)
         self._before = error
         self._index += 1
 
@@ -51,7 +54,9 @@ class BoundaryMeter:
         """Return the ratios; for tile seams, the mean over both directions."""
         results = {}
         for name, masks_by_axis in self._masks.items():
-            ratios = (boundary_ratio(self._errors[axis], masks) for axis, masks in masks_by_axis.items())
+            ratios = (
+                boundary_ratio(self._errors[axis].numpy(force=True), masks) for axis, masks in masks_by_axis.items()
+            )
             results[name] = Result(value=statistics.fmean(ratios))
         return results
 

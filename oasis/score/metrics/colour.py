@@ -1,11 +1,11 @@
 """Colour shift between an output and its LQ input, and its drift over a clip."""
 
+import functools
 import itertools
 from collections.abc import Sequence
 
 import numpy as np
-from jaxtyping import Float, UInt8
-from numpy import ndarray
+import torch
 from skimage.color import rgb2lab
 
 from oasis.data.video import pixels
@@ -23,7 +23,7 @@ def make(names: Sequence[str], setting: Setting) -> "ColourMeter":
             f"{setting.clip}: colour@drift needs at least two chunks of {CHUNK_FRAMES} frames, but the clip has "
             f"{setting.frames} frames"
         )
-    return ColourMeter(names)
+    return ColourMeter(names, setting)
 
 
 class ColourMeter:
@@ -35,17 +35,22 @@ class ColourMeter:
     chunks: 0 for a constant shift, the size of the step for a sudden change.
     """
 
-    def __init__(self, names: Sequence[str]) -> None:
+    def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names
-        self._differences: list[Float[ndarray, "y x 3"]] = []
+        self._index = 0
+        shape = 2, setting.frames, CELLS_PER_SIDE, CELLS_PER_SIDE, 3
+        self._cells = torch.zeros(shape, dtype=torch.float64, device=setting.device)
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Add the next frame; `reference` is that of the input."""
-        self._differences.append(lab_of_cells(output.rgb) - lab_of_cells(known(reference).rgb))
+        for cells, frame in zip(self._cells, (output, known(reference)), strict=True):
+            down, across = (_cell_weights(side, cells.device) for side in frame.rgb.shape[:2])
+            cells[self._index] = across @ (down @ frame.pixels[0].flatten(1).double()).unflatten(1, (-1, 3))
+        self._index += 1
 
     def result(self) -> dict[str, Result]:
         """Return shift, with its value for every frame, and drift."""
-        differences = np.stack(self._differences)
+        differences = np.subtract(*rgb2lab(self._cells.numpy(force=True) / 255))
         results = {}
         if "colour@shift" in self._names:
             shifts = np.linalg.norm(differences, axis=-1).mean(axis=(1, 2))
@@ -59,6 +64,6 @@ class ColourMeter:
         return results
 
 
-def lab_of_cells(frame: UInt8[ndarray, "h w 3"]) -> Float[ndarray, "8 8 3"]:
-    """Return CIE L*a*b* of the mean colour of each cell."""
-    return rgb2lab(pixels.shrink_by_area(frame.astype(np.float64), CELLS_PER_SIDE, CELLS_PER_SIDE) / 255)
+@functools.cache
+def _cell_weights(side: int, device: torch.device) -> torch.Tensor:
+    return torch.tensor(pixels.area_weights(side, CELLS_PER_SIDE), device=device)

@@ -6,27 +6,29 @@ VQAssessment/FAST-VQA-and-FasterVQA@8db452e, whose frames are consecutive, becau
 place of its configuration.
 """
 
-import gc
+import functools
 import itertools
 import math
 import statistics
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import torch
 import torch.nn.functional as F
 from einops import rearrange
-from jaxtyping import Float32, Int, UInt8
+from jaxtyping import Float, Int, UInt8
 from numpy import ndarray
-from torch import Tensor
+from torch import Tensor, nn
 
 from oasis.core.runs import allocator
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.score.metrics import dover_network, perceptual
+from oasis.score.metrics import dover_network, loading
+from oasis.score.metrics.batch import unit_range
 from oasis.score.metrics.meter import Frame, Result, Setting, exact_inference
 
 SIDE = 224
@@ -65,10 +67,6 @@ class View:
         """The technical branch looks at fragments, the aesthetic one at whole frames."""
         return "technical" if self.corners else "aesthetic"
 
-    def of(self, rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "224 224 3"]:
-        """Return the part of a frame that belongs to this view."""
-        return cut_fragments(rgb, self.corners) if self.corners else resize_square(rgb, SIDE)
-
 
 def draw_seeds(clip: str) -> tuple[int, ...]:
     """Return the seeds of a clip's draws.
@@ -94,21 +92,26 @@ class ViewCollector:
     def __init__(self, setting: Setting, views: Iterable[View]) -> None:
         self._setting = setting
         self._index = 0
-        self._pixels = {view: np.empty((len(view.frames), SIDE, SIDE, 3), dtype=np.uint8) for view in views}
+        with torch.device(setting.device):
+            self._pixels = {view: torch.empty(len(view.frames), SIDE, SIDE, 3, dtype=torch.uint8) for view in views}
+        self._positions = {
+            view: fragment_pixels(view.corners).to(setting.device) for view in self._pixels if view.corners
+        }
 
     def add(self, output: Frame, reference: Frame | None) -> None:
-        """Collect the parts of the next frame that belong to views; there is no reference."""
+        """Collect the parts of the next frame that belong to views. It is resized once for all of them."""
+        square, enlarged = (
+            functools.cache(functools.partial(resize, output.pixels[0])) for resize in (resize_square, enlarge)
+        )
         for view, pixels in self._pixels.items():
-            indices = [index for index, number in enumerate(view.frames) if number == self._index]
-            if indices:
-                pixels[indices] = view.of(output.rgb)
+            for index in (index for index, number in enumerate(view.frames) if number == self._index):
+                pixels[index] = enlarged()[tuple(self._positions[view])] if view.corners else square()
         self._index += 1
 
     def mean_score(self, network: Callable[[Tensor], Tensor], what: str, *views: View) -> float:
         """Return the mean score of the concatenated views; raise UserError, naming `what`, if it is not finite."""
         allocator.release_freed_memory()  # what other metrics freed would add to the peak
-        pixels = np.concatenate([self._pixels[view] for view in views])
-        clip = rearrange(torch.from_numpy(pixels), "t h w c -> c t h w").to(self._setting.device)
+        clip = rearrange(torch.cat([self._pixels[view] for view in views]), "t h w c -> c t h w")
         with exact_inference():
             score = float(network(clip).mean())
         if not math.isfinite(score):
@@ -116,24 +119,29 @@ class ViewCollector:
         return score
 
 
+@loading.kept_loaded
+def _load(load: Callable[[Path], nn.Module], path: Path, device: str) -> nn.Module:
+    return load(path).to(device)
+
+
 class DoverMeter(ViewCollector):
     """Rates the views of all draws of some protocols. Raises `weights.MissingWeights` without the authors' file."""
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._draws = {name: _draws_of(name, setting) for name in names}
-        self._network = dover_network.load_dover(weights.find_weights("dover")).to(setting.device)
+        self._network = _load(dover_network.load_dover, weights.find_weights("dover"), setting.device)
         views = [(name, view) for name in names for view in itertools.chain(*self._draws[name])]
         super().__init__(setting, (view for name, view in views if view.branch in BRANCH_WEIGHTS[name]))
+        self.passes = len(self._pixels)
+
+    def run_pass(self, view: View | None = None) -> float:
+        """Return the raw score of a view, or of the first."""
+        view = view or next(iter(self._pixels))
+        return self.mean_score(getattr(self._network, view.branch), f"DOVER's {view.branch} branch", view)
 
     def result(self) -> dict[str, Result]:
         """Return the mean over the draws of each metric."""
-        if self._setting.device == "cpu":  # loading them again takes a twentieth of DOVER's time
-            perceptual.release_networks()
-            gc.collect()
-        raw_by_view = {
-            view: self.mean_score(getattr(self._network, view.branch), f"DOVER's {view.branch} branch", view)
-            for view in self._pixels
-        }
+        raw_by_view = {view: self.run_pass(view) for view in self._pixels}
 
         def score(name: str, views: Sequence[View]) -> float:
             raw = {
@@ -158,15 +166,20 @@ class FasterVqaMeter(ViewCollector):
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names
-        self._network = dover_network.load_fastervqa(weights.find_weights("fastervqa")).to(setting.device)
+        self._network = _load(dover_network.load_fastervqa, weights.find_weights("fastervqa"), setting.device)
         groups = np.reshape(middle_frames(setting.frames), (-1, TOGETHER)).tolist()
         seeds = draw_seeds(setting.clip)
         self._draws = [tuple(fragment_views(groups, setting.height, setting.width, seed)) for seed in seeds]
         super().__init__(setting, itertools.chain(*self._draws))
+        self.passes = len(self._draws)
+
+    def run_pass(self, draw: int = 0) -> float:
+        """Return the raw score of a draw."""
+        return self.mean_score(self._network, "FasterVQA", *self._draws[draw])
 
     def result(self) -> dict[str, Result]:
         """Return the mean over the draws."""
-        raws = [{"fastervqa": self.mean_score(self._network, "FasterVQA", *views)} for views in self._draws]
+        raws = [{"fastervqa": self.run_pass(draw)} for draw in range(self.passes)]
         return {name: Result(value=statistics.fmean(fuse_scores(name, raw) for raw in raws)) for name in self._names}
 
 
@@ -185,9 +198,9 @@ def middle_frames(frames: int) -> list[int]:
 
 def draw_views(frames: int, height: int, width: int, seed: int) -> tuple[View, ...]:
     """Return the three technical views and the aesthetic one that the official code draws from this seed."""
-    legacy = np.random.RandomState(seed)  # the stream of np.random.seed and np.random.randint
-    clips = frame_numbers(frames, CLIPS, FRAMES, legacy).tolist()
-    spread = frame_numbers(frames, FRAMES, 1, legacy).flatten().tolist()
+    random = np.random.RandomState(seed)  # the stream of np.random.seed and np.random.randint
+    clips = frame_numbers(frames, CLIPS, FRAMES, random).tolist()
+    spread = frame_numbers(frames, FRAMES, 1, random).flatten().tolist()
     return *fragment_views(clips, height, width, seed), View(tuple(spread))
 
 
@@ -220,27 +233,30 @@ def fragment_corners(height: int, width: int, groups: int, random: torch.Generat
     return rearrange(cells, "i j yx -> (i j) yx") + np.stack(axes, axis=-1)
 
 
-def cut_fragments(rgb: UInt8[ndarray, "h w 3"], corners: Iterable[tuple[int, int]]) -> UInt8[ndarray, "224 224 3"]:
-    """Return 7x7 fragments of 32x32 pixels side by side.
+def fragment_pixels(corners: Sequence[tuple[int, int]]) -> Int[Tensor, "2 224 224"]:
+    """Return the row and the column in a frame of each pixel of 7x7 fragments of 32x32 pixels, side by side."""
+    inside = torch.stack(torch.meshgrid(torch.arange(FRAGMENT), torch.arange(FRAGMENT), indexing="ij"))
+    return rearrange(torch.tensor(corners)[..., None, None] + inside, "(i j) yx h w -> yx (i h) (j w)", i=GRID)
 
-    A frame with a side below 224 is enlarged first, but the corners were drawn for its original size, so that only its
-    upper left part is used, as in the official code.
+
+def enlarge(rgb: UInt8[Tensor, "h w 3"]) -> UInt8[Tensor, "y x 3"]:
+    """Return a frame with sides of at least 224 pixels.
+
+    The corners were drawn for its original size, so that only the upper left part is used, as in the official code.
     """
-    if min(rgb.shape[:2]) < SIDE:
-        larger = _interpolate(rgb.astype(np.float32) / 255, scale_factor=SIDE / min(rgb.shape[:2]))
-        rgb = (larger * 255).astype(np.uint8)  # truncated, not rounded
-    fragments = [rgb[y : y + FRAGMENT, x : x + FRAGMENT] for y, x in corners]
-    return rearrange(np.stack(fragments), "(i j) h w c -> (i h) (j w) c", i=GRID)
+    if min(rgb.shape[:2]) >= SIDE:
+        return rgb
+    return (_interpolate(unit_range(rgb), scale_factor=SIDE / min(rgb.shape[:2])) * 255).byte()  # truncated
 
 
-def resize_square(rgb: UInt8[ndarray, "h w 3"], side: int) -> UInt8[ndarray, "side side 3"]:
+def resize_square(rgb: UInt8[Tensor, "h w 3"], side: int = SIDE) -> UInt8[Tensor, "side side 3"]:
     """Return a frame as a square, bilinear without antialias, as torchvision 0.14 resizes (DOVER pins it)."""
-    return _interpolate(rgb.astype(np.float32), size=(side, side)).round().astype(np.uint8)
+    return _interpolate(rgb.float(), size=(side, side)).round().byte()
 
 
-def _interpolate(image: Float32[ndarray, "h w 3"], **size: Any) -> Float32[ndarray, "h2 w2 3"]:
-    planes = rearrange(torch.from_numpy(image), "h w c -> 1 c h w")
-    return rearrange(F.interpolate(planes, mode="bilinear", align_corners=False, **size), "1 c h w -> h w c").numpy()
+def _interpolate(image: Float[Tensor, "h w 3"], **size: Any) -> Float[Tensor, "y x 3"]:
+    planes = rearrange(image, "h w c -> 1 c h w")
+    return rearrange(F.interpolate(planes, mode="bilinear", align_corners=False, **size), "1 c h w -> h w c")
 
 
 def _random_offsets(side: int, groups: int, random: torch.Generator) -> Int[ndarray, "7 7 groups"]:

@@ -28,7 +28,7 @@ MEAN, STD = (123.675, 116.28, 103.53), (58.395, 57.12, 57.375)
 EPS = 1e-6
 Size = tuple[int, int, int]
 MASKED = -100.0
-WINDOWS_AT_ONCE = 4  # windows per call: the bias of all 128 windows of the first stage would take 240 MB
+WINDOWS_AT_ONCE = 4  # windows per call on a CPU: the bias of all 128 windows of the first stage would take 240 MB
 TOKENS_AT_ONCE = 1024  # tokens per call of an MLP on a CPU, so that its hidden layer stays in the cache
 
 
@@ -115,7 +115,9 @@ class FragmentAttention(ShiftedWindowAttention3d):
             moved = torch.roll(tensor, [-step for step in shift], (0, 1, 2))
             return rearrange(moved, "(t a) (h b) (w c) d -> (t h w) (a b c) d", a=a, b=b, c=c)
 
-        x = self._attend(windows(x), windows(fragment_positions((t, h, w), window, shift).to(x)))
+        with x.device:
+            positions = fragment_positions((t, h, w), window, shift)
+        x = self._attend(windows(x), windows(positions.to(x)))
         x = rearrange(x, "(t h w) (a b c) d -> (t a) (h b) (w c) d", a=a, b=b, c=c, t=t // a, h=h // b)
         return torch.roll(x, shift, (0, 1, 2))[:length, :height, :width]
 
@@ -126,7 +128,8 @@ class FragmentAttention(ShiftedWindowAttention3d):
         same = self.fragment_position_bias_table
         within = across if same is None else rearrange(same[index], "n m heads -> heads n m").contiguous()
         out = []
-        for tokens, some in zip(x.split(WINDOWS_AT_ONCE), position.split(WINDOWS_AT_ONCE), strict=True):
+        count = WINDOWS_AT_ONCE if x.is_cpu else len(x)
+        for tokens, some in zip(x.split(count), position.split(count), strict=True):
             q, k, v = rearrange(self.qkv(tokens), "w n (qkv heads d) -> qkv w heads n d", qkv=3, heads=self.num_heads)
             row, column, border = (
                 each[:, None, :, None] - each[:, None, None] for each in some.movedim(-1, 0).contiguous()

@@ -2,10 +2,10 @@
 
 import re
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import torch
-from einops import rearrange
 from jaxtyping import Float, Float32, UInt8
 from numpy import ndarray
 from torch import Tensor, nn
@@ -13,10 +13,13 @@ from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 
 from oasis.data import opencv, weights
-from oasis.score.metrics.loading import fill_network, load_tensors, naming_wrong_file
+from oasis.score.metrics.loading import fill_network, kept_loaded, load_tensors, naming_wrong_file
 from oasis.score.metrics.meter import NoScore, exact_inference
 
+Image = Float[Tensor, "1 3 h w"]
 RAFT_SIDE = 128
+_MAX_PIXELS_OF_BOTH_WAYS = 1280 * 720
+"""Up to this size a GPU computes both flows as a batch. The correlations of each take 1.1 GB there, and 18 at 1440p."""
 CUDNN_BATCH = 2**16 - 1
 OPENCV_SIDE = 32
 _DIS_PRESET_SIDE = 64
@@ -30,7 +33,6 @@ class Raft:
     """RAFT with the settings in which published scripts differ.
 
     `updates`: number of refinements. `sees`: range to which images in [0, 1] are mapped; RAFT was trained on [-1, 1].
-    `network`: takes two images and returns the flow after every update.
     """
 
     network: nn.Module
@@ -38,20 +40,42 @@ class Raft:
     sees: tuple[float, float] = (-1.0, 1.0)
     device: str = "cpu"
 
-    def __call__(self, first: Float[Tensor, "1 3 h w"], second: Float[Tensor, "1 3 h w"]) -> Float32[ndarray, "h w 2"]:
-        """Return the flow (dx, dy) in pixels of `first` to `second`, RGB in [0, 1].
+    def __call__(self, first: Image, second: Image, *, both_ways: bool = False) -> Float32[Tensor, "ways h w 2"]:
+        """Return the flow (dx, dy) in pixels of `first` to `second`, RGB in [0, 1], and with `both_ways` the reverse.
 
         `pad_to_eight` pads both, and the flow is cropped. Raises ValueError if a side is below 128 pixels.
         """
         height, width = first.shape[-2:]
         check_frame_size("RAFT", RAFT_SIDE, height, width)
         low, high = self.sees
-        images = [pad_to_eight(image.to(self.device) * (high - low) + low) for image in (first, second)]
-        with exact_inference(), _SplitGridSample():
-            flow = self.network(*images, num_flow_updates=self.updates)[-1]
-        top, left = (images[0].shape[-2] - height) // 2, (images[0].shape[-1] - width) // 2
-        cropped = flow[0, :, top : top + height, left : left + width]
-        return rearrange(cropped, "c h w -> h w c").contiguous().cpu().numpy()
+        images = pad_to_eight(torch.cat([first, second]).to(self.device) * (high - low) + low)
+        with exact_inference():
+            flows = final_flows(self.network, images, 1 + both_ways, self.updates)
+        top, left = (images.shape[-2] - height) // 2, (images.shape[-1] - width) // 2
+        return flows[..., top : top + height, left : left + width].permute(0, 2, 3, 1).contiguous()
+
+
+def final_flows(network: Any, images: Float[Tensor, "2 3 h w"], ways: int, updates: int) -> Float[Tensor, "ways 2 h w"]:
+    """Return the last flow of torchvision's forward pass, which encodes the images for each way and upsamples all."""
+    from torchvision.models.optical_flow.raft import make_coords_grid, upsample_flow
+
+    features = network.feature_encoder(images)
+    inputs = features[:ways], features.flip(0)[:ways], images[:ways]
+    count = ways if not images.is_cpu and images[0, 0].numel() <= _MAX_PIXELS_OF_BOTH_WAYS else 1
+    flows = []
+    for source, target, image in zip(*(tensor.split(count) for tensor in inputs), strict=True):
+        network.corr_block.build_pyramid(source, target)
+        hidden, context = network.context_encoder(image).tensor_split([network.update_block.hidden_state_size], dim=1)
+        hidden, context = hidden.tanh(), context.relu()
+        start = end = make_coords_grid(len(image), *source.shape[2:], device=images.device)
+        for _ in range(updates):
+            with images.device, _SplitGridSample():  # or torchvision waits for the GPU to copy a grid from the CPU
+                correlations = network.corr_block.index_pyramid(end)
+            hidden, step = network.update_block(hidden, context, correlations, end - start)
+            end = end + step
+        network.corr_block.corr_pyramid = []  # gigabytes
+        flows.append(upsample_flow(end - start, network.mask_predictor(hidden) if network.mask_predictor else None))
+    return torch.cat(flows)
 
 
 class _SplitGridSample(TorchFunctionMode):
@@ -65,21 +89,25 @@ class _SplitGridSample(TorchFunctionMode):
         return torch.cat([function(*part, **kwargs) for part in parts])
 
 
-def load_raft(name: str, device: str) -> nn.Module:
-    """Return torchvision's RAFT-large with the weights TORCHVISION or THINGS, in eval mode.
+def load_raft(name: str, device: str, *, training: bool = False) -> nn.Module:
+    """Return torchvision's RAFT-large with the weights TORCHVISION or THINGS. It stays loaded, and must not be changed.
 
     Raises `weights.MissingWeights` if they are not on this machine, ValueError if the file holds another network's.
     """
+    return _load_raft(name, weights.find_weights(name), device, training)
+
+
+@kept_loaded
+def _load_raft(name: str, path: Path, device: str, training: bool) -> nn.Module:
     from torchvision.models.optical_flow import raft_large
 
-    path = weights.find_weights(name)
     with torch.device("meta"):
         network = raft_large(weights=None, progress=False)
     with naming_wrong_file(path, "RAFT-large"):
         state = load_tensors(path)
         if name == THINGS:
             state = {new: tensor for old, tensor in state.items() if (new := torchvision_name(old))}
-        return fill_network(network, state).to(device)
+        return fill_network(network, state).to(device).train(training)
 
 
 def torchvision_name(name: str) -> str | None:
@@ -113,7 +141,7 @@ _TORCHVISION_NAMES = (
 )
 
 
-def pad_to_eight(image: Float[Tensor, "1 c h w"]) -> Float[Tensor, "1 c y x"]:
+def pad_to_eight(image: Float[Tensor, "n c h w"]) -> Float[Tensor, "n c y x"]:
     """Repeat the borders up to multiples of 8: half on either side, an odd pixel at the bottom or right."""
     below, right = (-image.shape[-2] % 8, -image.shape[-1] % 8)
     return functional.pad(image, (right // 2, right - right // 2, below // 2, below - below // 2), mode="replicate")

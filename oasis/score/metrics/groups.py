@@ -2,7 +2,7 @@
 
 import functools
 import importlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -36,7 +36,9 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
     groups: dict[str, list[str]] = {}
     errors: dict[str, Exception] = {}
     for name in names:
-        if min(setting.height, setting.width) < (min_side := registry.find(name).smallest):
+        metric = registry.find(name)
+        is_skipped = any(weights.weights_state(weight) == "missing" for weight in metric.weights)  # its meter says so
+        if min(setting.height, setting.width) < (min_side := metric.smallest) and not is_skipped:
             errors[name] = NoScore(
                 f"{setting.clip}: frames of {setting.width}x{setting.height} pixels are too small for {name}, "
                 f"which needs {min_side} on each side"
@@ -79,7 +81,7 @@ def _check_on_gpu(name: str, device: str) -> str | None:
 def _make_together(names: list[str], setting: Setting, errors: dict[str, Exception]) -> list[MeterGroup]:
     """Return one meter for all metrics or, if that fails, one per metric. Errors are recorded in `errors`."""
     try:
-        meter = importlib.import_module(module_of(names[0])).make(names, setting)
+        meter = maker_of(names[0])(names, setting)
     except (Unavailable, weights.MissingWeights, ValueError, ImportError, RuntimeError) as error:  # also of packages
         if len(names) > 1:
             return [group for name in names for group in _make_together([name], setting, errors)]
@@ -91,6 +93,11 @@ def _make_together(names: list[str], setting: Setting, errors: dict[str, Excepti
 def module_of(name: str) -> str:
     """Return the name of the module that computes a metric."""
     return f"oasis.score.metrics.{registry.find(name).module or name.partition('@')[0]}"
+
+
+def maker_of(name: str) -> Callable[[Sequence[str], Setting], Meter]:
+    """Return the function that creates the meter of a metric."""
+    return importlib.import_module(module_of(name)).make
 
 
 def _group_key(name: str) -> str:
@@ -121,8 +128,8 @@ def measure_example(names: Sequence[str], path: Path | None, device: str = "cpu"
         clips: list[Iterable[Pixels]] = [[frame] for frame in example_frames()]
     else:
         clips = [[np.array(Image.open(path).convert("RGB"))] if path.suffix == ".bmp" else frame_arrays(path)]
-    make = importlib.import_module(module_of(names[0])).make
-    results = measure_clip(make, names, *clips, clip="example", device=device)  # the name seeds DOVER's sampling
+    # The clip's name seeds DOVER's sampling.
+    results = measure_clip(maker_of(names[0]), names, *clips, clip="example", device=device)
     return {name: result.value for name, result in results.items()}
 
 

@@ -1,13 +1,14 @@
 """Load published weights into third-party networks: strictly, without running pickled code and without downloads."""
 
 import contextlib
+import functools
 import importlib
 import sys
 import textwrap
 import types
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, ParamSpec, TypeVar, cast
 from unittest import mock
 
 import packaging.version
@@ -18,6 +19,23 @@ from torch import Tensor, nn
 from oasis.core.files.pth import read_pth
 from oasis.errors import UserError
 from oasis.score.metrics import torchscript
+
+Arguments = ParamSpec("Arguments")
+Network = TypeVar("Network")
+_releases: list[Callable[[], None]] = []
+
+
+def kept_loaded(load: Callable[Arguments, Network]) -> Callable[Arguments, Network]:
+    """Decorate a loader, so that a process keeps what it returns for all clips, until `release_networks`."""
+    cached = functools.cache(load)
+    _releases.append(cached.cache_clear)
+    return cast(Callable[Arguments, Network], cached)
+
+
+def release_networks() -> None:
+    """Free the networks that this process keeps loaded between clips."""
+    for release in _releases:
+        release()
 
 
 def load_tensors(path: Path) -> Any:

@@ -3,21 +3,20 @@
 The linear layers are those of the package lpips, whose forward pass is the reference. It takes seconds to import.
 """
 
-import functools
 from collections.abc import Iterable, Iterator
 from importlib.metadata import distribution
 from pathlib import Path
 from typing import Literal
 
 import torch
-from jaxtyping import Shaped
-from numpy import ndarray
-from torch import nn
+from jaxtyping import Float
+from torch import Tensor, nn
 from torch.nn import functional
 
 from oasis.data import weights
 from oasis.score.metrics import loading
-from oasis.score.metrics.strips import Convolution, Strip, as_batch, as_strip
+from oasis.score.metrics.batch import Pixels
+from oasis.score.metrics.strips import Convolution
 
 Backbone = Literal["alex", "vgg"]
 WEIGHTS = {"alex": "alexnet", "vgg": "vgg16"}
@@ -43,7 +42,9 @@ class Lpips:
 
     def __init__(self, net: Backbone, path: Path, device: str) -> None:
         self._net = net
-        self._device = device
+        shift, scale = torch.tensor([_SHIFT, _SCALE])
+        self._normalisation = torch.stack([(-1 - shift) / scale, 2 / 255 / scale]).to(device)
+        self._layout = torch.channels_last if device == "cpu" else torch.contiguous_format  # the faster in float32
         with torch.random.fork_rng(devices=[]):  # the meta device would take longer, for its imports
             layers = _convolutions(net)
         backbone = nn.ModuleDict({str(number): layer for number, layer in layers.items()})
@@ -56,24 +57,24 @@ class Lpips:
             for number, layer in layers.items()
         }
         linear = loading.load_tensors(Path(str(distribution("lpips").locate_file(f"lpips/weights/v0.1/{net}.pth"))))
-        self._linear = [linear[f"lin{number}.model.1.weight"].flatten().to(device) for number in range(5)]
+        self._linear = torch.cat([linear[f"lin{number}.model.1.weight"].flatten() for number in range(5)]).to(device)
 
-    def features(self, rgb: Shaped[ndarray, "h w 3"]) -> Iterator[Strip]:
-        """Yield the five feature maps of a frame in 0..255, with unit length at each position."""
-        shift, scale = (torch.tensor(each, device=self._device).repeat(rgb.shape[1]) for each in (_SHIFT, _SCALE))
-        rows = torch.from_numpy(rgb).to(self._device).flatten(1).float()  # broadcasting over 3 channels is slow
-        image = as_batch(torch.addcmul((-1 - shift) / scale, rows, 2 / 255 / scale).view(rgb.shape))
+    def features(self, frames: Pixels) -> Iterator[Float[Tensor, "n c y x"]]:
+        """Yield the five feature maps of frames, with unit length at each position. A CPU takes a single frame."""
+        offset, gain = self._normalisation.repeat(1, frames.shape[2])  # broadcasting over 3 channels is slow
+        images = torch.addcmul(offset, frames.flatten(2).float(), gain).view(frames.shape).permute(0, 3, 1, 2)
+        images = images.contiguous(memory_format=self._layout)
         for number, layer in self._layers.items():
             if size := _POOLED[self._net].get(number):
-                image = functional.max_pool2d(image, size, stride=2)
-            image = layer(image).relu_()
+                images = functional.max_pool2d(images, size, stride=2)
+            images = layer(images).relu_()
             if number in _COMPARED[self._net]:
-                yield as_strip(image) / (torch.linalg.vector_norm(as_strip(image), dim=-1, keepdim=True) + 1e-10)
+                yield images / torch.linalg.vector_norm(images, dim=1, keepdim=True).add_(1e-10)
 
-    def distance(self, first: Iterable[Strip], second: Iterable[Strip]) -> float:
-        """Return LPIPS of two frames, given their `features`."""
-        layers = zip(first, second, self._linear, strict=True)
-        return float(sum(((x - y).square_() @ linear).mean() for x, y, linear in layers))
+    def distance(self, first: Iterable[Tensor], second: Iterable[Tensor]) -> Float[Tensor, "n"]:
+        """Return LPIPS of some frames to as many others, or to one, given their `features`."""
+        means = [(x - y).square_().mean(dim=(2, 3)) for x, y in zip(first, second, strict=True)]
+        return (torch.cat(means, dim=1).double() * self._linear).sum(dim=1)
 
 
 def load(net: Backbone, device: str) -> Lpips:
@@ -81,4 +82,4 @@ def load(net: Backbone, device: str) -> Lpips:
     return loaded(net, weights.find_weights(WEIGHTS[net]), device)
 
 
-loaded = functools.cache(Lpips)
+loaded = loading.kept_loaded(Lpips)

@@ -1,10 +1,10 @@
 """The metric interface: a meter receives a clip frame by frame and returns its results at the end.
 
 Most metrics are the mean of a function over frames (`Framewise`) or over pairs of neighbouring frames (`Pairwise`).
+A score that is returned as a tensor stays on its device until the clip ends, so that a GPU is never waited for.
 """
 
 import contextlib
-import itertools
 import math
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -14,7 +14,6 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 import torch
-from einops import rearrange
 from jaxtyping import Float32, Shaped, UInt8
 from numpy import ndarray
 from numpy.typing import NDArray
@@ -27,6 +26,8 @@ from oasis.core.runs.precision import disable_tf32, exact_float32
 from oasis.data.video import pixels
 from oasis.errors import UserError, one_line
 from oasis.score import undefined_frames
+from oasis.score.metrics import sharing
+from oasis.score.metrics.batch import Batch, Pixels, as_images
 from oasis.score.registry import split_frames, split_name
 
 TrueFlow = Callable[[int], tuple[NDArray[np.float32], NDArray[np.bool_]]]
@@ -52,9 +53,35 @@ class Frame:
         source: For an output, returns its ground truth or else its resized input, if either is known.
     """
 
+    _device = "cpu"
+    _index = 0
+
     def __init__(self, rgb: Shaped[ndarray, "h w 3"], source: "Callable[[], Frame] | None" = None) -> None:
         self.rgb = rgb / np.float32(257) if rgb.dtype == np.uint16 else rgb
         self.source = source
+
+    @classmethod
+    def batch(cls, images: Sequence[Shaped[ndarray, "h w 3"]], device: str) -> "list[Frame]":
+        """Return frames of one size and type that go to a device in one copy, and that `batched` scores together."""
+        frames = [cls(rgb) for rgb in images]
+        batch = Batch([frame.rgb for frame in frames], device)
+        for index, frame in enumerate(frames):
+            frame._device, frame._batch, frame._index = device, batch, index
+        return frames
+
+    @cached_property
+    def _batch(self) -> Batch:
+        return Batch([self.rgb], self._device)
+
+    def _derived(self, rgb: UInt8[ndarray, "h w 3"]) -> "Frame":
+        frame = Frame(rgb, self.source)
+        frame._device = self._device
+        return frame
+
+    @property
+    def pixels(self) -> Shaped[Tensor, "1 h w 3"]:
+        """`rgb` on the device of the metrics. It must not be modified."""
+        return self._batch.pixels[self._index : self._index + 1]
 
     def itself(self) -> "Frame":
         """Return the frame. This makes it the `source` of another."""
@@ -67,7 +94,7 @@ class Frame:
 
     @cached_property
     def _rounded(self) -> "Frame":
-        return Frame(np.rint(self.rgb).astype(np.uint8), self.source)
+        return self._derived(np.rint(self.rgb).astype(np.uint8))
 
     @property
     def signed(self) -> Shaped[ndarray, "h w 3"]:
@@ -97,12 +124,33 @@ class Frame:
     @cached_property
     def stored(self) -> "Frame":
         """The frame after a round trip through 8-bit YUV 4:4:4."""
-        return Frame(pixels.through_yuv444(self.rounded.rgb))
+        return self._derived(pixels.through_yuv444(self.rounded.rgb))
 
-    @cached_property
+    @property
     def tensor(self) -> Float32[Tensor, "1 3 h w"]:
-        """RGB in [0, 1], float32: the input of networks."""
-        return rearrange(torch.from_numpy(self.rgb), "h w c -> 1 c h w").to(torch.float32) / 255
+        """RGB in [0, 1] on the device of the metrics: the input of networks."""
+        return as_images(self.pixels)
+
+
+Score = Callable[[Frame, Frame | None], float | Tensor]
+
+
+def batched(name: str, score: Callable[[Pixels, Frame | None], Shaped[Tensor, "n"]]) -> Score:
+    """Return the score of a frame, given that of a batch of outputs with one reference. It runs once for each batch.
+
+    A CPU takes the outputs one by one, which suits its cache, and makes each value independent of the others.
+    """
+
+    def of_batch(outputs: Pixels, reference: Frame | None) -> Tensor:
+        return torch.cat([score(part, reference) for part in outputs.split(1 if outputs.is_cpu else len(outputs))])
+
+    def of_frame(output: Frame, reference: Frame | None) -> Tensor:
+        batch = output._batch
+        return sharing.once(f"{name} batch", (batch, reference), lambda: of_batch(batch.pixels, reference))[
+            output._index
+        ]
+
+    return of_frame
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,7 +165,7 @@ class Setting:
         cuts: Frames that start a new scene.
         true_flow: If the motion is known, maps t to the flow (H, W, 2) from frame t to t+1 as (dx, dy) in pixels, and
             to the mask (H, W) of pixels that are occluded in frame t+1.
-        device: Device for metrics that run a network.
+        device: Where the metrics compute.
         sampled: For metrics that score only a sample, its frames; for a pair, the later one.
         numbers: If frames are missing, the number that each of the others has in the whole clip.
         length: In that case, the number of frames of the whole clip.
@@ -179,20 +227,25 @@ class Framewise:
 
     Args:
         scores: For each metric, a function of an output `Frame` and its reference. It returns the score, or a string
-            that explains why the protocol does not count the frame.
+            that explains why the protocol does not count the frame. A tensor is read only after the last frame, so a
+            score that can be undefined for a valid frame must be a float.
         setting: The clip.
         first: Number of frames to skip at the start of each metric's frame selection.
     """
 
     _allows_infinity = False
 
-    def __init__(self, scores: Mapping[str, Callable[..., float | str]], setting: Setting, first: int = 0) -> None:
+    def __init__(
+        self, scores: Mapping[str, Callable[..., float | Tensor | str]], setting: Setting, first: int = 0
+    ) -> None:
         self._scores = scores
         self._clip = setting.clip
         self._index = 0
         self._numbers = setting.numbers
         self._frames = {name: setting.sampled.get(name) or scored_frames(name, setting, first) for name in scores}
         self._values: dict[str, dict[int, float]] = {name: {} for name in scores}
+        self._length = setting.frames
+        self._on_device: dict[str, Tensor] = {}
         self._undefined: dict[str, dict[int, str]] = {name: {} for name in scores}
         self._ruined: dict[str, dict[int, str]] = {name: {} for name in scores}
         self._lacks_source = False
@@ -207,8 +260,14 @@ class Framewise:
         for name in self._scores:
             if self._index in self._frames[name] and (cause := self._score(name, frames, args)):
                 causes = self._undefined if self._is_unavoidable(name, frames.output) else self._ruined
-                causes[name][self._numbers[self._index] if self._numbers else self._index] = cause
+                causes[name][self._number_of(self._index)] = cause
         self._index += 1
+
+    def _number_of(self, index: int) -> int:
+        return self._numbers[index] if self._numbers else index
+
+    def _is_valid(self, value: float) -> bool:
+        return math.isfinite(value) or (self._allows_infinity and not math.isnan(value))
 
     def _is_unavoidable(self, name: str, output: Frame) -> bool:
         """Return whether the ground truth or input of a frame without a score has none either."""
@@ -240,7 +299,12 @@ class Framewise:
             return frames.flatness() or type(error).__name__.lstrip("_")
         if isinstance(value, str):
             self._reasons[name] = value
-        elif math.isnan(value) or (math.isinf(value) and not self._allows_infinity):
+        elif isinstance(value, Tensor):
+            if name not in self._on_device:
+                self._on_device[name] = torch.empty(self._length, dtype=torch.float64, device=value.device)
+            self._on_device[name][self._index] = value
+            self._values[name][self._index] = math.nan
+        elif not self._is_valid(value):
             return frames.flatness() or f"the score is {value}"
         else:
             self._values[name][self._index] = value
@@ -250,7 +314,19 @@ class Framewise:
         """Return each metric's mean and per-frame values. Raises `NoScore` if no frame counts."""
         return {name: self._result(name) for name in self._scores}
 
+    def _fetch_values(self, name: str) -> None:
+        fetched = self._on_device.pop(name).tolist()
+        for index in [index for index, value in self._values[name].items() if math.isnan(value)]:
+            self._record_fetched(name, index, fetched[index])
+
+    def _record_fetched(self, name: str, index: int, value: float) -> None:
+        self._values[name][index] = value
+        if not self._is_valid(value):
+            self._ruined[name][self._number_of(index)] = f"the score is {value}"
+
     def _result(self, name: str) -> Result:
+        if name in self._on_device:
+            self._fetch_values(name)
         values = self._values[name]
         if ruined := self._ruined[name]:
             reason = undefined_frames.describe_ruined(name, ruined, has_source=not self._lacks_source)
@@ -290,7 +366,7 @@ def _means_undefined(error: Exception, frames: FramePair) -> bool:
     return isinstance(error, AssertionError | ValueError | IndexError | RuntimeError) and bool(frames.flatness())
 
 
-PairScore = Callable[[int, FramePair, FramePair], float | str]
+PairScore = Callable[[int, FramePair, FramePair], float | Tensor | str]
 """Scores a pair of frames, given (number, previous, current); a string result says why the pair is skipped."""
 
 
@@ -397,10 +473,13 @@ def measure_clip(
     """
     frames = list(output)
     height, width, _ = frames[0].shape
-    meter = make(names, Setting(**{"clip": "clip"} | facts, frames=len(frames), height=height, width=width))
-    references = itertools.repeat(None, len(frames)) if reference is None else map(Frame, reference)
-    for frame, other in zip(frames, references, strict=True):
-        meter.add(Frame(frame, other.itself if other else None), other)
+    setting = Setting(**{"clip": "clip"} | facts, frames=len(frames), height=height, width=width)
+    meter = make(names, setting)
+    for pair in zip(frames, [None] * len(frames) if reference is None else reference, strict=True):
+        frame, other = (None if rgb is None else Frame.batch([rgb], setting.device)[0] for rgb in pair)
+        assert frame
+        frame.source = other.itself if other else None
+        meter.add(frame, other)
     return meter.result()
 
 

@@ -27,14 +27,24 @@ from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
 from oasis.score import registry
 from oasis.score.metrics import costs, cpu_networks, loading, lpips_features, niqe, sharing
+from oasis.score.metrics.batch import Pixels, as_images
 from oasis.score.metrics.cpu_networks import Features
-from oasis.score.metrics.meter import Frame, Framewise, Setting, exact_inference, known, measure_clip, scored_region
+from oasis.score.metrics.meter import (
+    Frame,
+    Framewise,
+    Score,
+    Setting,
+    batched,
+    exact_inference,
+    known,
+    measure_clip,
+    scored_region,
+)
 
 COMPARED_FRAMES = 4
 """Number of evenly spaced frames that `distances_between_files` compares."""
 _RELEASE_SECONDS = 2.0
 """A network that takes longer for a frame starts with a trimmed heap, which lowers the peak memory at little cost."""
-Score = Callable[[Frame, Frame | None], float]
 Distance = Callable[[Float[Tensor, "1 3 h w"], Float[Tensor, "1 3 h w"]], Float[Tensor, ""]]
 
 
@@ -88,34 +98,27 @@ def _make_score(name: str, setting: Setting) -> Score:
     paths = [weights.find_weights(weight) for weight in metric.weights]
     if name in _STATISTICS:
         return _STATISTICS[name](*paths)
-    region = scored_region(name, setting)
+    if not paths:  # these can be undefined for a frame
+        function = _pyiqa_metric(name.removesuffix("@pyiqa"), device)
+        return lambda output, reference: float(function(output.tensor, known(reference).tensor))
     if metric.name.startswith("lpips@"):
-        score = partial(_lpips, name, lpips_features.load("vgg" if name == "lpips@vgg" else "alex", device), region)
+        network = lpips_features.load("vgg" if name == "lpips@vgg" else "alex", device)
+        score = partial(_lpips, name, network, scored_region(name, setting))
     elif name == "dists@pyiqa":
-        score = partial(_dists, name, _load_dists(*paths, device), device)
-    elif name in _NETWORKS:
-        score = partial(_call_network, _NETWORKS[name](*paths, device), metric.needs, region, device)
+        score = partial(_dists, name, _load_dists(paths[0], paths[1], device))
     else:
-        score = partial(_call_network, _pyiqa_metric(name.removesuffix("@pyiqa"), device), metric.needs, region, device)
+        score = partial(_rate, _NETWORKS[name](*paths, device))
 
-    def with_trimmed_heap(output: Frame, reference: Frame | None) -> float:
+    def with_trimmed_heap(outputs: Pixels, reference: Frame | None) -> Tensor:
         allocator.release_freed_memory()
-        return score(output, reference)
+        return score(outputs, reference)
 
     is_large = device == "cpu" and costs.seconds(name, 1, setting.height, setting.width) > _RELEASE_SECONDS
-    return with_trimmed_heap if is_large else score
+    return batched(name, with_trimmed_heap if is_large else score)
 
 
-def _tensor(frame: Frame, device: str) -> Float[Tensor, "1 3 h w"]:
-    """Return a new tensor. A frame would keep its own, and the temporal metrics keep the frame."""
-    return Frame(frame.rgb).tensor.to(device)
-
-
-def _call_network(
-    network: nn.Module, needs: str, region: tuple[slice, slice], device: str, output: Frame, reference: Frame | None
-) -> float:
-    inputs = [output] if needs == "nothing" else [output, known(reference)]
-    return float(network(*(_tensor(frame, device)[..., region[0], region[1]] for frame in inputs)))
+def _rate(network: nn.Module, outputs: Pixels, reference: Frame | None) -> Tensor:
+    return network(as_images(outputs)).flatten()
 
 
 def _shared_features(name: str, gt: Frame, compute: Callable[[], Features]) -> Features:
@@ -126,32 +129,23 @@ def _shared_features(name: str, gt: Frame, compute: Callable[[], Features]) -> F
 
 
 def _lpips(
-    name: str, network: lpips_features.Lpips, region: tuple[slice, slice], output: Frame, reference: Frame | None
-) -> float:
-    gt = known(reference)
-    of_gt = _shared_features(name, gt, lambda: network.features(gt.rgb[region]))
-    return network.distance(network.features(output.rgb[region]), of_gt)
+    name: str, network: lpips_features.Lpips, region: tuple[slice, slice], outputs: Pixels, reference: Frame | None
+) -> Tensor:
+    gt, (rows, columns) = known(reference), region
+    of_gt = _shared_features(name, gt, lambda: network.features(gt.pixels[:, rows, columns]))
+    return network.distance(network.features(outputs[:, rows, columns]), of_gt)
 
 
-def _dists(name: str, network: Any, device: str, output: Frame, reference: Frame | None) -> float:
+def _dists(name: str, network: Any, outputs: Pixels, reference: Frame | None) -> Tensor:
     gt = known(reference)
-    images = _tensor(output, device), _tensor(gt, device)
-    shared = partial(_shared_features, name, gt)
-    if device == "cpu":
-        return float(cpu_networks.dists(network, *images, shared))
-    features = network.forward_once(images[0]), shared(lambda: network.forward_once(images[1]))
+    if outputs.is_cpu:
+        return cpu_networks.dists(network, as_images(outputs), gt.tensor, partial(_shared_features, name, gt))[None]
+    features = network.forward_once(as_images(outputs)), network.forward_once(gt.tensor)
     with mock.patch.object(network, "forward_once", lambda given: given):
-        return float(network(*features))
+        return network(*features).flatten()
 
 
-def release_networks() -> None:
-    """Free the networks that this process keeps loaded between clips."""
-    for loader in (_pyiqa_metric, _load_lpips, _load_dists, _load_clipiqa, _load_koniq_network):
-        loader.cache_clear()
-    lpips_features.loaded.cache_clear()
-
-
-@functools.cache
+@loading.kept_loaded
 def _pyiqa_metric(family: str, device: str) -> nn.Module:
     """Return pyiqa's module with its default options, which papers use."""
     import pyiqa  # slow to import, and under a licence of its own
@@ -159,7 +153,7 @@ def _pyiqa_metric(family: str, device: str) -> nn.Module:
     return pyiqa.create_metric(family, device=device).net
 
 
-@functools.cache
+@loading.kept_loaded
 def _load_lpips(net: str, path: Path, device: str) -> nn.Module:
     import lpips
 
@@ -172,7 +166,7 @@ def _load_lpips(net: str, path: Path, device: str) -> nn.Module:
     return network.eval().requires_grad_(False).to(device)
 
 
-@functools.cache
+@loading.kept_loaded
 def _load_dists(path: Path, backbone: Path, device: str) -> nn.Module:
     architecture = loading.pyiqa_class("DISTS")
     with loading.without_trunk_downloads():
@@ -193,7 +187,7 @@ def _backbone_tensors(path: Path, network: nn.Module) -> dict[str, Tensor]:
     return {name: stored[f"features.{name.partition('.')[2]}"] for name in missing}
 
 
-@functools.cache
+@loading.kept_loaded
 def _load_clipiqa(path: Path, device: str) -> nn.Module:
     with loading.clip_importable():
         from pyiqa.archs import clip_model, clipiqa_arch
@@ -201,11 +195,17 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
         network = _build_clip(clip_model.build_model, loading.load_tensors(path))
         network.visual.attnpool.forward = partial(_pool_by_attention, network.visual.attnpool)
         with mock.patch.object(clipiqa_arch, "load", lambda *_: network):  # which needs torch.jit.load
-            metric = clipiqa_arch.CLIPIQA().eval().to(device)
+            metric = clipiqa_arch.CLIPIQA().eval()
+    _encode_prompts_once(network.to(device), metric.prompt_pairs.to(device))
     if device == "cpu":
-        _encode_prompts_once(network, metric.prompt_pairs)
         network.encode_image = lambda image, _: cpu_networks.clip_embedding(network.visual, image)
-    return metric
+    return _with_constants_on(device, metric)
+
+
+def _with_constants_on(device: str, network: nn.Module) -> nn.Module:
+    """Move a network with its plain tensors, which pyiqa would otherwise copy for each frame, waiting for the GPU."""
+    vars(network).update({name: value.to(device) for name, value in vars(network).items() if isinstance(value, Tensor)})
+    return network.to(device)
 
 
 def _build_clip(build: Callable[[dict[str, Tensor]], Any], state: dict[str, Tensor]) -> Any:
@@ -242,7 +242,7 @@ def _pool_by_attention(pool: Any, features: Float[Tensor, "b c h w"], *_: bool) 
     return pool.c_proj(values.flatten(1) + pool.v_proj.bias)
 
 
-@functools.cache
+@loading.kept_loaded
 def _load_koniq_network(name: str, path: Path, device: str, **options: float) -> nn.Module:
     # Import first, or its module would keep the functions that `without_trunk_downloads` patches.
     architecture = loading.pyiqa_class(name)
@@ -252,7 +252,7 @@ def _load_koniq_network(name: str, path: Path, device: str, **options: float) ->
         loading.fill_network(network, loading.load_tensors(path))
     if name == "MUSIQ" and device == "cpu":
         cpu_networks.reduce_musiq_memory(network)
-    return network.to(device)
+    return _with_constants_on(device, network)
 
 
 # Loaders of pyiqa's networks, called with the weight paths and the device. 0.8 is the scale that pyiqa's `maniqa` uses
@@ -264,12 +264,12 @@ _NETWORKS: dict[str, Callable[..., nn.Module]] = {
 }
 
 
-@functools.cache
+@loading.kept_loaded
 def _load_nrqm(path: Path, crop: int = 0, colour: str = "yiq") -> Score:
     architecture = loading.pyiqa_class("NRQM")
     with loading.naming_wrong_file(path, "NRQM"):
         network = architecture(crop_border=crop, color_space=colour, pretrained_model_path=str(path))
-    return lambda frame, _: float(network(frame.tensor))
+    return lambda frame, _: float(network(frame.tensor.cpu()))
 
 
 def _load_niqe(to_luma: Callable[[Frame], Float[ndarray, "h w"]], path: Path, crop: int = 0) -> Score:
@@ -300,16 +300,16 @@ def _luma_of_pyiqa(frame: Frame, colour: str = "yiq") -> Float[ndarray, "h w"]:
     return to_y_channel(frame.tensor, color_space=colour)[0, 0].numpy()
 
 
-@functools.cache
+@loading.kept_loaded
 def _load_brisque(path: Path) -> Score:
     from pyiqa.archs.brisque_arch import brisque
 
     with loading.naming_wrong_file(path, "BRISQUE"):
         coefficients, vectors = loading.load_tensors(path)
-    return lambda frame, _: float(brisque(frame.tensor, sv_coef=coefficients, sv=vectors))
+    return lambda frame, _: float(brisque(frame.tensor.cpu(), sv_coef=coefficients, sv=vectors))
 
 
-@functools.cache
+@loading.kept_loaded
 def _load_brisque_imquality(path: Path) -> Score:
     """Return imquality's regression on pyiqa's features of rounded full-range luma, at full and half size."""
     from pyiqa.archs.brisque_arch import natural_scene_statistics

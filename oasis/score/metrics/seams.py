@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
-from jaxtyping import Float, Shaped
+import torch
+from jaxtyping import Float
 from numpy import ndarray
 from scipy import ndimage, signal
+from torch import Tensor
 
 from oasis.score.metrics.meter import Frame, Result, Setting, known
 
@@ -47,19 +49,21 @@ class SeamMeter:
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names
         self._index = 0
-        self._before: tuple[Shaped[ndarray, "h w 3"], ...] | None = None
-        self._changes = [np.zeros((2, side - 1)) for side in (setting.frames, setting.height, setting.width)]
+        self._before: Float[Tensor, "2 h w 3"] | None = None
+        sides = setting.frames, setting.height, setting.width
+        self._changes = [torch.zeros(2, side - 1, dtype=torch.float64, device=setting.device) for side in sides]
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Add the next frame, and that of the input, enlarged."""
-        pixels, lq = output.signed, known(reference).signed
-        now = pixels - lq, lq
-        if "seams@chunk" in self._names and self._before:
-            pairs = zip(now, self._before, strict=True)
-            self._changes[0][:, self._index - 1] = [np.abs(one - other).mean() for one, other in pairs]
+        lq = known(reference).pixels.float()
+        now = torch.cat([output.pixels - lq, lq])
+        if "seams@chunk" in self._names and self._before is not None:
+            self._changes[0][:, self._index - 1] = (now - self._before).abs_().sum(dim=2).double().sum(
+                dim=(1, 2)
+            ) / lq.numel()
         if "seams@tile" in self._names:
             for axis in (1, 2):
-                self._changes[axis] += [_steps(image, axis) for image in now]
+                self._changes[axis] += _steps(now, axis)
         self._before = now
         self._index += 1
 
@@ -70,7 +74,7 @@ class SeamMeter:
             ratios, texts = [1.0], []
             axes = (0,) if name == "seams@chunk" else (1, 2)
             for axis in axes:
-                seams = find_seams(self._changes[axis], MIN_TILE if axis else MIN_CHUNK, GRIDS[axis])
+                seams = find_seams(self._changes[axis].numpy(force=True), MIN_TILE if axis else MIN_CHUNK, GRIDS[axis])
                 if seams:
                     ratios.append(seams.ratio)
                     texts.append(TEXTS[axis].format(seams))
@@ -81,11 +85,13 @@ class SeamMeter:
 make = SeamMeter
 
 
-def _steps(image: Shaped[ndarray, "h w 3"], axis: int) -> Float[ndarray, " n"]:
+def _steps(images: Float[Tensor, "2 h w 3"], axis: int) -> Float[Tensor, "2 n"]:
     """Return the mean absolute step between adjacent rows (axis 1) or columns (axis 2), after block averaging."""
-    steps = np.moveaxis(np.diff(image, axis=axis - 1), axis - 1, 0)
-    starts = np.arange(0, max(steps.shape[1] - BLOCK, 0) + 1, BLOCK)
-    return np.asarray(np.abs(np.add.reduceat(steps, starts, axis=1) / BLOCK).mean(axis=(1, 2)))
+    lines = images.movedim(axis, 1)
+    whole = max(lines.shape[2] // BLOCK - 1, 0)  # the last block also takes the rest
+    blocks = lines[:, :, : whole * BLOCK].unflatten(2, (whole, BLOCK)).sum(dim=3)
+    sums = torch.cat([blocks, lines[:, :, whole * BLOCK :].sum(dim=2, keepdim=True)], dim=2)
+    return sums.double().diff(dim=1).abs_().mean(dim=(2, 3)) / BLOCK
 
 
 def find_seams(changes: Float[ndarray, "2 n"], min_distance: int, grid: int) -> Seams | None:

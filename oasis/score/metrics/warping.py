@@ -5,15 +5,13 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-import numpy as np
 import torch
-from einops import rearrange
-from jaxtyping import Bool, Float, Float32, Real
-from numpy import ndarray
+from jaxtyping import Bool, Float, Float64, Real
 from torch import Tensor
 from torch.nn import functional
 
 from oasis.score.metrics import flow, sharing
+from oasis.score.metrics.batch import row_strips
 from oasis.score.metrics.meter import Frame, FramePair, PairScore, Pairwise, Setting, Unavailable, known
 from oasis.score.registry import split_frames
 
@@ -21,8 +19,8 @@ from oasis.score.registry import split_frames
 class VisibleMotion(NamedTuple):
     """The flow from a frame to the next, and the mask of points that are occluded in the next."""
 
-    flow: Float32[ndarray, "h w 2"]
-    hidden: Bool[ndarray, "h w"]
+    flow: Float[Tensor, "h w 2"]
+    hidden: Bool[Tensor, "h w"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,11 +35,11 @@ class Protocol:
         """Return the image that is warped and scored, RGB in [0, 1]."""
         return halve_and_pad(frame.tensor) if self.evalcrafter else frame.tensor
 
-    def error(self, previous: Frame, later: Frame, motion: VisibleMotion) -> float:
+    def error(self, previous: Frame, later: Frame, motion: VisibleMotion) -> Float64[Tensor, ""]:
         """Return the warping error of a pair, not multiplied by 1000."""
         if self.evalcrafter:
             return 3 * warping_error(self.image(previous), self.image(later), motion)
-        return warping_error(_as_batch(previous.rgb), _as_batch(later.rgb), motion) / 255**2
+        return warping_error(previous.pixels.permute(0, 3, 1, 2), later.pixels.permute(0, 3, 1, 2), motion) / 255**2
 
 
 PROTOCOLS = {
@@ -56,68 +54,58 @@ PROTOCOLS = {
 }
 RANGE_DIVIDED_TWICE = (-1.0, 2 / 255 - 1)
 """The range that RAFT gets for [0, 1] from a script that divides by 255 twice."""
-STRIP_PIXELS = 80_000
-"""Pixels that are warped at a time, so that temporary arrays stay in the CPU's cache."""
-
-
-def _as_batch(image: Real[ndarray, "h w c"]) -> Real[Tensor, "1 c h w"]:
-    return rearrange(torch.from_numpy(image), "h w c -> 1 c h w")
 
 
 def _warp_strips(
-    image: Real[Tensor, "1 c h w"], flow_map: Float[ndarray, "h w 2"]
-) -> Iterator[tuple[slice, Float[ndarray, "c rows w"]]]:
-    """Yield the result of `warp` in strips, each with its rows."""
-    height, width = flow_map.shape[:2]
-    step = max(1, STRIP_PIXELS // width)
-    for top in range(0, height, step):
-        rows = slice(top, top + step)
-        grid = flow_map[rows].astype(np.float64)
-        x, y = grid[..., 0], grid[..., 1]
-        y += np.arange(height, dtype=np.float64)[rows, None]
-        first, last = np.nan_to_num([y.min(), y.max() + 1]).clip(0, height - 1).astype(int)
-        x += np.arange(width) - (width - 1) / 2  # to [-1, 1], in place
-        x *= 2 / max(width - 1, 1)
-        y -= (first + last) / 2
-        y *= 2 / max(last - first, 1)
-        source = image[:, :, first : last + 1].double()
-        warped = functional.grid_sample(source, torch.from_numpy(grid)[None], padding_mode="border", align_corners=True)
-        yield rows, warped[0].numpy()
+    image: Real[Tensor, "1 c h w"], flow_map: Float[Tensor, "h w 2"]
+) -> Iterator[tuple[slice, Float64[Tensor, "c rows w"]]]:
+    """Yield an image sampled bilinearly along a flow, with repeated borders, in strips, each with its rows."""
+    source = image.double()
+    height, width, _ = flow_map.shape
+    x, y = (torch.arange(side, dtype=torch.float64, device=image.device) - (side - 1) / 2 for side in (width, height))
+    for rows in row_strips(height, width, image.device):
+        grid = flow_map[rows].to(torch.float64, copy=True)
+        grid[..., 0].add_(x).mul_(2 / max(width - 1, 1))
+        grid[..., 1].add_(y[rows, None]).mul_(2 / max(height - 1, 1))
+        yield rows, functional.grid_sample(source, grid[None], padding_mode="border", align_corners=True)[0]
 
 
-def occlusion_mask(forward: Float[ndarray, "h w 2"], backward: Float[ndarray, "h w 2"]) -> Bool[ndarray, "h w"]:
+def occlusion_mask(forward: Float[Tensor, "h w 2"], backward: Float[Tensor, "h w 2"]) -> Bool[Tensor, "h w"]:
     """Return the points at which forward and backward flow disagree, and those at motion boundaries.
 
     Lai et al. 2018 after Ruder et al. 2016; the thresholds of phoenix104104/fast_blind_video_consistency@bce0c7e.
     """
-    hidden = np.empty(forward.shape[:2], dtype=bool)
-    for rows, returned in _warp_strips(_as_batch(backward), forward):
-        with_next_row = rearrange(forward[rows.start : rows.stop + 1], "h w c -> c h w").astype(np.float64, order="C")
+    hidden = []
+    for rows, returned in _warp_strips(backward.permute(2, 0, 1)[None], forward):
+        with_next_row = forward[rows.start : rows.stop + 1].permute(2, 0, 1).contiguous().double()
         ahead = with_next_row[:, : returned.shape[1]]
         length = _squared_length(ahead)
         unmatched = _squared_length(ahead + returned) > 0.01 * (_squared_length(returned) + length) + 0.5
-        gradient = np.zeros_like(length)
-        gradient[:, :-1] = _squared_length(np.diff(ahead, axis=2))
-        gradient[: with_next_row.shape[1] - 1] += _squared_length(np.diff(with_next_row, axis=1))
-        hidden[rows] = unmatched | (gradient > 0.01 * length + 0.002)
-    return hidden
+        gradient = functional.pad(_squared_length(ahead.diff(dim=2)), (0, 1))
+        gradient[: with_next_row.shape[1] - 1] += _squared_length(with_next_row.diff(dim=1))
+        hidden.append(unmatched | (gradient > 0.01 * length + 0.002))
+    return torch.cat(hidden)
 
 
-def _squared_length(vectors: Float[ndarray, "c h w"]) -> Float[ndarray, "h w"]:
-    return np.einsum("chw,chw->hw", vectors, vectors)
+def _squared_length(vectors: Float64[Tensor, "c h w"]) -> Float64[Tensor, "h w"]:
+    total = vectors[0].square()
+    for component in vectors[1:]:
+        total.addcmul_(component, component)
+    return total
 
 
-def warping_error(previous: Real[Tensor, "1 3 h w"], later: Real[Tensor, "1 3 h w"], motion: VisibleMotion) -> float:
+def warping_error(
+    previous: Real[Tensor, "1 3 h w"], later: Real[Tensor, "1 3 h w"], motion: VisibleMotion
+) -> Float64[Tensor, ""]:
     """Return the mean squared difference per channel of `later`, warped, and `previous` where it is not hidden.
 
     0 if everything is hidden, as in phoenix104104/fast_blind_video_consistency@bce0c7e.
     """
-    visible = ~motion.hidden
-    total = 0.0
-    for rows, warped in _warp_strips(later, motion.flow):
-        warped -= previous[0, :, rows].numpy()
-        total += _squared_length(warped)[visible[rows]].sum()
-    return float(total / max(1, later.shape[1] * int(np.count_nonzero(visible))))
+    sums = [
+        _squared_length(warped.sub_(previous[0, :, rows])).masked_fill_(motion.hidden[rows], 0).sum()
+        for rows, warped in _warp_strips(later, motion.flow)
+    ]
+    return torch.stack(sums).sum() / (later.shape[1] * (~motion.hidden).sum()).clamp_(min=1)
 
 
 def halve_and_pad(image: Float[Tensor, "1 3 h w"]) -> Float[Tensor, "1 3 y x"]:
@@ -143,14 +131,14 @@ def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, Pa
     follow = functools.lru_cache(maxsize=1)(find_motion)
 
     @functools.lru_cache(maxsize=1)
-    def error(number: int, before: FramePair, now: FramePair) -> float | str:
+    def error(number: int, before: FramePair, now: FramePair) -> Tensor | str:
         motion = follow(number, before, now)
         # A pair without a common point scores 0 in the published code, which here would count as perfect.
         if protocol.by == "true" and motion.hidden.all():
             return "every pixel is occluded in the next frame"
         return 1000 * protocol.error(before.output, now.output, motion)
 
-    def excess(number: int, before: FramePair, now: FramePair) -> float | str:
+    def excess(number: int, before: FramePair, now: FramePair) -> Tensor | str:
         of_output = error(number, before, now)
         if isinstance(of_output, str):
             return of_output
@@ -167,7 +155,9 @@ def _exact_motion(setting: Setting) -> Callable[[int, FramePair, FramePair], Vis
     true_flow = setting.true_flow
     if true_flow is None:
         raise Unavailable(f"{setting.clip}: the exact optical flow is known only for the built-in clips")
-    return lambda number, before, now: VisibleMotion(*true_flow(number - 1))
+    return lambda number, before, now: VisibleMotion(
+        *(torch.tensor(part, device=setting.device) for part in true_flow(number - 1))
+    )
 
 
 def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, FramePair, FramePair], VisibleMotion]:
@@ -179,10 +169,10 @@ def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, Fr
     def estimate(first: Frame, second: Frame) -> VisibleMotion:
         if protocol.by == "dis":
             dis = flow.dis_estimator()
-            forward, backward = flow.dis_flow(first.grey, second.grey, dis), flow.dis_flow(second.grey, first.grey, dis)
+            flows = flow.dis_flow(first.grey, second.grey, dis), flow.dis_flow(second.grey, first.grey, dis)
+            forward, backward = (torch.from_numpy(one).to(setting.device) for one in flows)
         else:
-            images = protocol.image(first), protocol.image(second)
-            forward, backward = raft(*images), raft(*reversed(images))
+            forward, backward = raft(protocol.image(first), protocol.image(second), both_ways=True)
         return VisibleMotion(forward, occlusion_mask(forward, backward))
 
     def follow(number: int, before: FramePair, now: FramePair) -> VisibleMotion:

@@ -90,6 +90,7 @@ class Metric:
         module: Its module in `oasis.score.metrics`, if that is not named after the family.
         single_frames: Whether frames are scored independently, so that some may be skipped.
         rounds: Whether it is defined on 8-bit levels, so that frames of more bits are rounded.
+        cpu_only: Whether it runs on the CPU also beside a GPU, because its program or its rounding is part of it.
     """
 
     name: str
@@ -114,6 +115,7 @@ class Metric:
     module: str = ""
     single_frames: bool = False
     rounds: bool = False
+    cpu_only: bool = False
     usual: bool = False
     """Whether this is the family's default protocol, as used in most VSR papers."""
     people: Agreement | None = None

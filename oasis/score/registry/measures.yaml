@@ -365,6 +365,7 @@ niqe:
   better: lower
   needs: nothing
   licence: PolyForm-Noncommercial-1.0.0
+  cpu_only: true
   protocols:
     pyiqa:
       usual: true
@@ -395,6 +396,7 @@ brisque:
   better: lower
   needs: nothing
   licence: PolyForm-Noncommercial-1.0.0
+  cpu_only: true
   protocols:
     pyiqa:
       usual: true
@@ -418,6 +420,7 @@ nrqm:
   better: higher
   needs: nothing
   licence: PolyForm-Noncommercial-1.0.0
+  cpu_only: true
   protocols:
     pyiqa:
       what: >-
@@ -435,6 +438,7 @@ pi:
   better: lower
   needs: nothing
   licence: PolyForm-Noncommercial-1.0.0
+  cpu_only: true
   protocols:
     pyiqa:
       what: >-
@@ -451,6 +455,7 @@ vmaf:
   needs: reference
   licence: BSD-2-Clause-Patent (libvmaf), GPL or LGPL (ffmpeg)
   bounds: [0.0, 100.0]
+  cpu_only: true
   protocols:
     v0.6.1:
       what: >-
@@ -592,6 +597,7 @@ ewarp:
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_things_official]
     dis-full-occ-x1000:
+      cpu_only: true
       variant: GT flow
       smallest: 32
       needs: reference
@@ -601,6 +607,7 @@ ewarp:
         5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; blur lowers it, so read it together with sharpness@laplacian
       source: Lai et al. 2018, phoenix104104/fast_blind_video_consistency@bce0c7e, with another flow
     dis-output-full-occ-x1000:
+      cpu_only: true
       smallest: 32
       needs: nothing
       what: >-
@@ -609,6 +616,7 @@ ewarp:
         5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; blur lowers it, so read it together with sharpness@laplacian
       source: Lai et al. 2018, phoenix104104/fast_blind_video_consistency@bce0c7e, with another flow
     true-flow-x1000:
+      cpu_only: true
       variant: true flow
       needs: true flow
       what: >-
@@ -635,6 +643,7 @@ ewarp_excess:
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_large_torchvision]
     dis-full-occ-x1000:
+      cpu_only: true
       smallest: 32
       what: >-
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, full size, without occluded pixels and motion boundaries; the pair across
@@ -642,6 +651,7 @@ ewarp_excess:
         5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; minus that of the reference under the same flow and mask:
         a blurred video gets a negative value
     true-flow-x1000:
+      cpu_only: true
       variant: true flow
       what: >-
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, by the exact flow of a rendered clip, without occluded pixels; pairs across
@@ -655,6 +665,7 @@ tof:
   bounds: [0.0, .inf]
   protocols:
     tecogan:
+      cpu_only: true
       rounds: true
       smallest: 48
       unit: px
@@ -663,6 +674,7 @@ tof:
         TecoGAN's centre; t from 3 to the last but two; not times 10
       source: thunil/TecoGAN@bc747a4 (metrics.py)
     farneback:
+      cpu_only: true
       variant: all frames
       rounds: true
       smallest: 32

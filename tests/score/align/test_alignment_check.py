@@ -258,3 +258,15 @@ def test_resizing_leaves_the_measured_gain_as_it_is(reference_size, size, gain):
 def test_a_crop_by_half_a_block_has_no_gain():
     reference = texture(240, 1300)
     assert inspect([reference[10:, 10:]], [reference]).colour.gain == pytest.approx([1] * 3, abs=0.03)
+
+
+@pytest.mark.parametrize(("output", "reference"), [(slice(17), slice(0, 17, 2)), (slice(0, 18, 3), slice(18))])
+def test_another_frame_rate_is_not_compared_by_any_advice(output, reference):
+    result = inspect(clip().hr[output], clip().hr[reference])
+    assert str(check.suggest_policy(result)) in ("None", "unregistered")
+    with raises_about("same time"):
+        check.check_alignment(result, parse_policy("common"))
+
+
+def test_the_first_half_of_a_clip_has_the_same_frame_rate():
+    assert is_advised(inspect(clip().hr[:9], clip().hr[:17]), "frames:count=9")

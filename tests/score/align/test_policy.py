@@ -100,7 +100,7 @@ def test_what_is_compared_is_what_both_show(policy, output, reference):
     }
     output_part, reference_part = (
         plane(height, width)[fit.output_region],
-        fit.reference(plane(reference.height, reference.width)),
+        plane(reference.height, reference.width)[fit.reference_region],
     )
     assert reference_part.shape == (fit.height, fit.width, 3)
     result = dict(
@@ -141,21 +141,21 @@ def test_a_crop_fits_if_it_is_inside_and_of_the_outputs_size(policy, output, ref
 def test_equal_sizes_need_no_policy_and_pass_untouched(size):
     fit, frame = NONE.fit(size, size), plane(size.height, size.width)
     assert (fit.height, fit.width, len(fit.output_frames)) == (size.height, size.width, size.frames)
-    assert np.array_equal(fit.output(frame), frame) and np.array_equal(fit.reference(frame), frame)
+    assert np.array_equal(frame[fit.output_region], frame) and np.array_equal(frame[fit.reference_region], frame)
 
 
 def test_unregistered_takes_the_whole_output_and_no_reference():
     fit = Policy(unregistered=True).fit(ClipSize(frames=3, height=4, width=5), ClipSize(frames=9, height=8, width=7))
     assert fit.reference_region is None and len(fit.output_frames) == 3
-    assert np.array_equal(fit.output(plane(4, 5)), plane(4, 5))
+    assert np.array_equal(plane(4, 5)[fit.output_region], plane(4, 5))
 
 
 def test_a_resize_is_of_the_output_only():
     fit = parse_policy("resize:width=8,height=6").fit(
         ClipSize(frames=1, height=12, width=16), ClipSize(frames=1, height=6, width=8)
     )
-    blocks = np.kron(plane(6, 8), np.ones((2, 2, 1), np.uint8))
-    assert np.array_equal(fit.output(blocks), plane(6, 8)) and np.array_equal(fit.reference(plane(6, 8)), plane(6, 8))
+    assert fit.resize == ClipSize(frames=1, height=6, width=8)
+    assert fit.output_region == fit.reference_region == (slice(0, 6), slice(0, 8))
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,8 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
         except ValueError:
             return
     reference_part = [
-        set(map(tuple, fit.reference(plane(reference.height, reference.width))[..., :2].reshape(-1, 2))) for fit in fits
+        set(map(tuple, plane(reference.height, reference.width)[fit.reference_region][..., :2].reshape(-1, 2)))
+        for fit in fits
     ]
     common, moments = set.intersection(*reference_part), set.intersection(*(set(fit.reference_frames) for fit in fits))
     try:
@@ -195,7 +196,10 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
     except ValueError as error:
         assert "share no region" in str(error) and not (common and moments)
         return
-    assert set(map(tuple, shared.reference(plane(reference.height, reference.width))[..., :2].reshape(-1, 2))) == common
+    assert (
+        set(map(tuple, plane(reference.height, reference.width)[shared.reference_region][..., :2].reshape(-1, 2)))
+        == common
+    )
     assert set(shared.reference_frames) == moments
     assert (
         shared.output_frames.start - shared.reference_frames.start

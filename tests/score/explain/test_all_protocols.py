@@ -6,7 +6,6 @@ import cv2
 import numpy as np
 import pytest
 
-from oasis.data import opencv
 from oasis.score.explain import all_protocols
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, measure_frames
@@ -22,17 +21,9 @@ def pair(noise: float, height: int = 90, width: int = 101) -> tuple[Frame, Frame
 
 @pytest.mark.slow
 @pytest.mark.parametrize("noise", [2, 30])
-@pytest.mark.parametrize("by_opencv", [True, False])
-def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    def raise_missing() -> None:
-        raise opencv.OpenCVMissing("no libGL")
-
-    if not by_opencv:
-        monkeypatch.setattr(opencv, "load_opencv", raise_missing)
-    all_protocols._filter.cache_clear()
+def test_all_borders_at_once_are_each_by_itself(noise: float) -> None:
     output, reference = pair(noise)
     result = all_protocols.score_frame(output, reference)
-    all_protocols._filter.cache_clear()
     assert set(result) | {"psnr@tecogan", "ssim@tecogan"} == {
         metric.name for family in ("psnr", "ssim") for metric in metrics_of_family(family)
     }

@@ -103,7 +103,8 @@ def test_lpips_equals_the_packages(net, size, tmp_path):
     for kind in ("photograph", "black bars", "flat"):
         pair = [make_frame(kind, *size, reduced) for reduced in (32, 1)]
         expected = float(theirs(*(frame.tensor for frame in pair), normalize=True))
-        assert ours.distance(*(ours.features(frame.rgb) for frame in pair)) == pytest.approx(expected, abs=1e-6)
+        distance = ours.distance(*(ours.features(frame.pixels) for frame in pair))
+        assert distance.item() == pytest.approx(expected, abs=1e-6)
 
 
 @pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::DeprecationWarning")

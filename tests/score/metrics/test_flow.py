@@ -1,4 +1,5 @@
 import json
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -9,20 +10,12 @@ from messages import raises_about
 from raft_recipe import official_state
 from safetensors.torch import load_file
 from torch import nn
-from torchvision.models.optical_flow import raft_small
+from torchvision.models.optical_flow import raft_large, raft_small
 
 from oasis.data import weights
 from oasis.score.metrics import flow
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
-
-
-class Straight(nn.Module):
-    def forward(self, first, second, num_flow_updates):
-        assert torch.is_inference_mode_enabled() and not torch.backends.cudnn.allow_tf32
-        self.seen = first, second
-        rows, columns = torch.meshgrid(*(torch.arange(float(n)) for n in first.shape[-2:]), indexing="ij")
-        return [torch.stack([columns, rows])[None] * step for step in range(1, num_flow_updates + 1)]
 
 
 def texture(height, width, seed=0):
@@ -44,15 +37,24 @@ def test_padding_repeats_borders_evenly(height, width):
 @settings(max_examples=10)
 def test_raft_sees_padded_images_in_its_range_and_its_flow_is_cut_back(height, width, sees):
     images = torch.rand(2, 1, 3, height, width, generator=torch.Generator().manual_seed(0))
-    estimate = flow.Raft(network=Straight(), updates=5, sees=sees)
-    result = estimate(*images)
+    rows, columns = torch.meshgrid(*(torch.arange(float(n + -n % 8)) for n in (height, width)), indexing="ij")
+    with mock.patch.object(flow, "final_flows", return_value=5 * torch.stack([columns, rows])[None]) as network:
+        (result,) = flow.Raft(network=nn.Identity(), sees=sees)(*images).numpy()
     top, left = (-height % 8) // 2, (-width % 8) // 2
     assert (result.shape, result.dtype) == ((height, width, 2), np.float32)
     assert result[0, 0].tolist() == [5 * left, 5 * top]
     assert result[-1, -1].tolist() == [5 * (left + width - 1), 5 * (top + height - 1)]
-    for image, recorded in zip(images, estimate.network.seen, strict=True):
+    for image, recorded in zip(images, network.call_args.args[1].split(1), strict=True):
         expected = sees[0] + image * (sees[1] - sees[0])
         assert torch.allclose(recorded[:, :, top : top + height, left : left + width], expected, atol=1e-6)
+
+
+@pytest.mark.slow
+def test_both_ways_are_torchvisions_last_flows():
+    network, images = raft_large().eval(), torch.rand(2, 3, 128, 136)
+    with torch.no_grad():
+        expected = network(images, images.flip(0), num_flow_updates=2)[-1]
+        assert torch.allclose(flow.final_flows(network, images, 2, 2), expected, atol=1e-4)
 
 
 @pytest.mark.parametrize("case", ["large", "small"])
@@ -82,7 +84,8 @@ def test_published_weights_give_the_official_flow(shared, tmp_path, monkeypatch,
     monkeypatch.setattr(weights, "find_weights", {flow.THINGS: path}.__getitem__)
     inputs = load_file(shared("golden/raft/large/inputs.safetensors"))
     estimate = flow.Raft(network=flow.load_raft(flow.THINGS, "cpu"), updates=12)
-    result = estimate(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255)
+    (result,) = estimate(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255).numpy()
+    assert flow.load_raft(flow.THINGS, "cpu") is estimate.network
     expected = load_file(shared("golden/raft/large/outputs.safetensors"))["flow_up_final_padded"][0]
     assert np.abs(result.transpose(2, 0, 1) - expected.numpy()).max() < 2e-3
 
@@ -95,7 +98,7 @@ def test_padding_is_that_of_the_official_script(shared, recipe):
     network = raft_small(weights=None).eval()
     network.load_state_dict({flow.torchvision_name(name): tensor for name, tensor in state.items()})
     inputs = load_file(shared("golden/raft/small/inputs.safetensors"))
-    result = flow.Raft(network=network, updates=12)(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255)
+    (result,) = flow.Raft(network=network, updates=12)(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255).numpy()
     expected = load_file(shared("golden/raft/small/outputs.safetensors"))["flow_up_final_padded"][0]
     assert np.abs(result.transpose(2, 0, 1) - expected[:, 3:-3, 1:-2].numpy()).max() < 2e-3
 
@@ -127,4 +130,4 @@ def test_small_frames_are_rejected_with_a_message():
         with raises_about("OpenCV 32x32 31x400"):
             estimate(small, small)
     with raises_about("RAFT 128x128 127x200"):
-        flow.Raft(network=Straight())(torch.zeros(1, 3, 127, 200), torch.zeros(1, 3, 127, 200))
+        flow.Raft(network=nn.Identity())(torch.zeros(1, 3, 127, 200), torch.zeros(1, 3, 127, 200))

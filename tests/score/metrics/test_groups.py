@@ -196,8 +196,9 @@ def test_another_metric_is_not_taken_for_a_misspelt_one(typed):
     assert "did you mean" not in str(error.value)
 
 
-def test_frames_that_are_too_small_are_rejected_early():
+def test_frames_that_are_too_small_are_rejected_early(monkeypatch):
     """One pixel below the limit; that the limit itself is measured, the tests of the measures show."""
+    monkeypatch.setattr(weights, "weights_state", lambda name: "here")
     for metric in (*METRICS.values(), registry.find("ssim@y-crop3")):
         if metric.smallest > 1:
             small = Setting(clip="clip", frames=101, height=metric.smallest - 1, width=400)
@@ -237,3 +238,8 @@ def test_clips_without_a_pair_that_counts_are_rejected():
     with raises_about("a@b consecutive 1"):
         filled(nothing, 1)
     assert filled({}, 1).result() == {}
+
+
+def test_a_metric_without_weights_is_skipped_also_on_frames_that_are_too_small(folder):
+    _, errors = groups.make_meters(["musiq@pyiqa"], Setting(clip="a", frames=1, height=24, width=24))
+    assert isinstance(errors["musiq@pyiqa"], weights.MissingWeights)

@@ -104,7 +104,7 @@ def test_dists_equals_the_reference_also_with_shared_features(
     with mock.patch.object(cpu_networks, "run_layers", passes), sharing.between_outputs(3):
         for _ in range(3):
             meter = perceptual.make(["dists@pyiqa"], setting)
-            meter.add(output, gt)
+            meter.add(Frame(output.rgb), gt)
             assert meter.result()["dists@pyiqa"].value == result.series[0]
     assert passes.call_count == 3 + 1  # the ground truth once
 

@@ -21,7 +21,7 @@ from threadpoolctl import threadpool_limits
 
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting, measure_clip, measure_frames, scored_frames, scored_region
-from oasis.score.metrics.pixel import FLAT_WINDOW, GAUSSIAN_WINDOW, ssim
+from oasis.score.metrics.pixel import FLAT_WINDOW, GAUSSIAN_WINDOW
 from oasis.score.registry import WITH_CROP, metrics_of_family, split_name
 
 NAMES = [metric.name for metric in (*metrics_of_family("psnr"), *metrics_of_family("ssim"))]
@@ -30,6 +30,10 @@ BT601 = np.array([65.481, 128.553, 24.966])
 
 
 measured = partial(measure_clip, pixel.make)
+
+
+def ssim(output: np.ndarray, reference: np.ndarray, **options: object) -> float:
+    return pixel.ssim(torch.tensor(output.copy())[None], torch.tensor(reference.copy())[None], **options).item()
 
 
 def value(name: str, output: np.ndarray, reference: np.ndarray) -> float:

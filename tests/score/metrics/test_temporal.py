@@ -1,7 +1,6 @@
 import json
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -81,32 +80,18 @@ def test_tlp_is_tecogans_and_stablevsrs(pair, folder, recipe):
     assert result["tlp@stablevsr"].series == pytest.approx((1000 * (steps[0] - steps[1]).abs()).tolist(), abs=1e-3)
 
 
-class Asked(torch.nn.Module):
-    def forward(self, first, second, num_flow_updates):
-        assert self.training and num_flow_updates == 12
-        assert 0 <= min(first.min(), second.min()) < 0.1 and 0.9 < max(first.max(), second.max()) <= 1
-        return [torch.zeros(1, 2, *first.shape[-2:]), torch.cat([first[:, :1], second[:, :1]], dim=1)]
-
-
 def test_tof_as_stablevsr_runs_raft(monkeypatch):
-    monkeypatch.setattr(flow, "load_raft", lambda name, device: {flow.TORCHVISION: Asked()}[name].eval())
+    def red_as_flow(is_training, images, ways, updates):
+        assert is_training and (ways, updates) == (1, 12) and 0 <= images.min() < 0.1 and 0.9 < images.max() <= 1
+        return torch.stack([images[0, 0], 0.5 * images[1, 0]])[None]
+
+    monkeypatch.setattr(flow, "load_raft", lambda name, device, training: {flow.TORCHVISION: training}[name])
+    monkeypatch.setattr(flow, "final_flows", red_as_flow)
     output, reference = np.random.default_rng(0).integers(0, 256, (2, 3, 128, 136, 3)).astype(np.uint8)
+    output[1] = reference[1] // 2 * 2 + 1
     result = measured(["tof@stablevsr"], output, reference)["tof@stablevsr"]
     red = np.abs(output[..., 0] / 255 - reference[..., 0] / 255).mean(axis=(1, 2))
-    assert result.series == pytest.approx([10 * (red[t] + red[t - 1]) / 2 for t in (1, 2)], rel=1e-5)
-
-
-def test_raft_is_asked_for_the_way_back(monkeypatch):
-    calls = []
-
-    def forward(first, second, num_flow_updates):
-        calls.append((float(first.mean()), float(second.mean())))
-        return [torch.zeros(1, 2, *first.shape[-2:])]
-
-    monkeypatch.setattr(flow, "load_raft", lambda name, device: SimpleNamespace(train=lambda: forward))
-    levels = [np.full((128, 128, 3), level, dtype=np.uint8) for level in (0, 51, 102)]
-    measured(["tof@stablevsr"], levels, levels)
-    assert np.allclose(calls, [(0.2, 0), (0.2, 0), (0.4, 0.2), (0.4, 0.2)], atol=1e-6)
+    assert result.series == pytest.approx([10 * (red[t] + 0.5 * red[t - 1]) / 2 for t in (1, 2)], rel=1e-5)
 
 
 @given(st.integers(0, 40), st.integers(0, 2), st.integers(0, 5))
@@ -132,7 +117,8 @@ def test_still_pixels_are_those_of_the_definition(seed):
     later = previous.copy()
     later[rng.random(previous.shape) < 0.02] ^= 7  # a change of 1 to 7 grey levels
     calm = (np.abs(previous.astype(int) - later) <= 2).all(axis=2)
-    assert np.array_equal(temporal.static_pixels(previous, later), ndimage.minimum_filter(calm, size=3, mode="nearest"))
+    is_static = temporal.static_pixels(Frame(previous), Frame(later))
+    assert np.array_equal(is_static, ndimage.minimum_filter(calm, size=3, mode="nearest"))
 
 
 def test_without_still_pixels_there_is_no_flicker():

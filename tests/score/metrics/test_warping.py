@@ -13,7 +13,7 @@ from safetensors.numpy import load_file
 
 from oasis.data import builtin, weights
 from oasis.data.video.warp import sample_along_flow
-from oasis.score.metrics import flow, warping
+from oasis.score.metrics import batch, flow, warping
 from oasis.score.metrics.meter import Frame, measure_clip
 from oasis.score.registry import find, metrics_of_family
 
@@ -24,6 +24,14 @@ SIZES = st.tuples(st.integers(2, 9), st.integers(2, 9))
 
 
 measured = partial(measure_clip, warping.make)
+
+
+def occlusion_mask(forward, backward):
+    return warping.occlusion_mask(torch.from_numpy(forward), torch.from_numpy(backward)).numpy()
+
+
+def motion_of(forward, hidden):
+    return warping.VisibleMotion(torch.from_numpy(forward), torch.from_numpy(hidden))
 
 
 def plain_warp(image, flow_map):
@@ -87,7 +95,7 @@ def test_occlusion_is_that_of_its_definition(data, size):
         np.full((*size, 2), data.draw(flow_maps(())), dtype=np.float32) if smooth else data.draw(flow_maps(size, 1))
     )
     backward = data.draw(flow_maps(size, 3)) - forward
-    assert np.array_equal(warping.occlusion_mask(forward, backward), plain_occluded(forward, backward))
+    assert np.array_equal(occlusion_mask(forward, backward), plain_occluded(forward, backward))
 
 
 @pytest.mark.slow
@@ -104,11 +112,11 @@ def test_masks_and_errors_of_both_published_scripts(shared, case):
             zip(inputs[f"fw_flow{ending}"], inputs[f"bw_flow{ending}"], strict=True)
         ):
             forward, backward = (flow_map.transpose(1, 2, 0).copy() for flow_map in (forward, backward))
-            hidden = warping.occlusion_mask(forward, backward)
+            hidden = occlusion_mask(forward, backward)
             assert np.array_equal(hidden, outputs[f"{script}_occlusion{ending}"][t].astype(bool))
             assert np.array_equal(hidden, plain_occluded(forward, backward))
-            motion = warping.VisibleMotion(forward, hidden)
-            errors.append(warping.PROTOCOLS[key].error(frames[t], frames[t + 1], motion))
+            motion = motion_of(forward, hidden)
+            errors.append(warping.PROTOCOLS[key].error(frames[t], frames[t + 1], motion).item())
         assert errors == pytest.approx(outputs[f"{script}_error_per_pair"], rel=1e-4)
     assert 1000 * np.mean(errors) == pytest.approx(outputs["B_ewarp_x1000"][0], rel=1e-4)
 
@@ -231,17 +239,17 @@ def test_errors_by_dis_are_those_of_plain_code():
     assert output.value == pytest.approx(plain(soft, soft), rel=1e-6)
 
 
-@pytest.mark.parametrize("pixels", [1, 100, 10_000])
+@pytest.mark.parametrize("pixels", [1, 10_000])
 @pytest.mark.parametrize("shift", [0, 3.3, -7, 50])
 def test_strips_do_not_change_masks_or_errors(pixels, shift, monkeypatch):
-    monkeypatch.setattr(warping, "STRIP_PIXELS", pixels)
+    monkeypatch.setattr(batch, "STRIP_PIXELS", pixels)
     rng = np.random.default_rng(0)
     forward = rng.normal(shift, 0.02 + abs(shift) / 20, (23, 17, 2)).astype(np.float32)
     backward = rng.normal(-forward, 0.4).astype(np.float32)
-    hidden = warping.occlusion_mask(forward, backward)
+    hidden = occlusion_mask(forward, backward)
     assert 0 < hidden.mean() < 1 and np.array_equal(hidden, plain_occluded(forward, backward))
     first, second = moving(2, 1, 1, (23, 17))
-    error = warping.Protocol(by="dis").error(Frame(first), Frame(second), warping.VisibleMotion(forward, hidden))
+    error = warping.Protocol(by="dis").error(Frame(first), Frame(second), motion_of(forward, hidden)).item()
     assert error == pytest.approx(((plain_warp(second / 255, forward) - first / 255) ** 2)[~hidden].mean(), rel=1e-9)
 
 
@@ -291,19 +299,19 @@ def test_flow_of_the_output_and_of_the_reference_differ():
 def test_raft_is_shown_what_its_protocol_says(name, network, of, sees, half, monkeypatch):
     inputs = []
 
-    def still(first, second, num_flow_updates):
-        assert num_flow_updates == 20
-        inputs.append((first, second))
-        return [torch.zeros(1, 2, *first.shape[-2:])]
+    def still(weights, images, ways, updates):
+        assert (weights, ways, updates) == (network, 2, 20)
+        inputs.extend(images)
+        return torch.zeros(2, 2, *images.shape[-2:])
 
-    monkeypatch.setattr(flow, "load_raft", lambda name, device: {network: still}[name])
+    monkeypatch.setattr(flow, "load_raft", lambda name, device: name)
+    monkeypatch.setattr(flow, "final_flows", still)
     clips = {"output": moving(2, 1, 0, (264, 296)), "reference": moving(2, 2, 1, (264, 296), seed=1)}
     result = measured([f"ewarp@{name}-x1000"], clips["output"], clips["reference"])[f"ewarp@{name}-x1000"]
     low, high = sees
     pair = [(plain_half(rgb) if half else rgb / 255) * (high - low) + low for rgb in clips[of]]
-    for recorded, expected_frames in zip(inputs, (pair, pair[::-1]), strict=True):  # forward, then backward
-        for image, expected in zip(recorded, expected_frames, strict=True):
-            assert np.abs(image[0].numpy().transpose(1, 2, 0) - expected).max() < 1e-5
+    for image, expected in zip(inputs, pair, strict=True):
+        assert np.abs(image.numpy().transpose(1, 2, 0) - expected).max() < 1e-5
     previous, later = ((plain_half(rgb) if half else rgb / 255) for rgb in clips["output"])
     scale = 3 if half else 1  # a sum over R, G and B, not a mean
     assert result.value == pytest.approx(1000 * scale * ((later - previous) ** 2).mean(), rel=1e-5)

@@ -62,6 +62,14 @@ def scores(pixels: Clip, names: tuple[str, ...] = NAMES, name: str = "calendar")
     return {name: result.value for name, result in measure_clip(dover.make, names, pixels, clip=name).items()}
 
 
+def plain_view(view: dover.View, rgb: np.ndarray) -> np.ndarray:
+    if not view.corners:
+        return dover.resize_square(torch.from_numpy(rgb)).numpy()
+    large = dover.enlarge(torch.from_numpy(rgb)).numpy()
+    fragments = [large[y : y + 32, x : x + 32] for y, x in view.corners]
+    return np.vstack([np.hstack(fragments[row : row + 7]) for row in range(0, 49, 7)])
+
+
 @pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize(("frames", "height", "width"), [(1, 240, 330), (31, 40, 50), (32, 64, 48), (70, 225, 240)])
@@ -74,7 +82,7 @@ def test_frames_one_by_one_give_what_the_whole_clip_gives(
     for seed in (7, 8):
         maps: dict[str, list[Tensor]] = {"technical": [], "aesthetic": []}
         for view in draw_views(frames, height, width, seed):
-            pixels = {number: view.of(whole[number]) for number in set(view.frames)}
+            pixels = {number: plain_view(view, whole[number]) for number in set(view.frames)}
             images = np.stack([pixels[number] for number in view.frames]).transpose(3, 0, 1, 2)
             maps[view.branch].append(getattr(here, view.branch)(torch.from_numpy(images)))
         raw = {branch: torch.stack(item).mean().item() for branch, item in maps.items()}

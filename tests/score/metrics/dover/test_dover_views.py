@@ -19,6 +19,10 @@ def formula(t: int, height: int, width: int, shift: int = 5) -> np.ndarray:
     return np.abs((3 * x + 5 * y + 7 * t + 40 * c + ((x * y) >> shift)) % 510 - 255).astype(np.uint8)
 
 
+def fragments(corners: list[tuple[int, int]], rgb: np.ndarray) -> np.ndarray:
+    return dover.enlarge(torch.from_numpy(rgb))[tuple(dover.fragment_pixels(corners))].numpy()
+
+
 @given(frames=st.integers(1, 700), seed=st.integers(0, 2**32 - 1))
 def test_technical_frames_are_every_second_one_from_the_segments_start_or_behind_it(frames: int, seed: int) -> None:
     numbers = dover.frame_numbers(frames, 3, 32, np.random.RandomState(seed))
@@ -63,10 +67,8 @@ def test_fragments_equal_the_authors(shared: Callable[[str], Path]) -> None:
         rnd_h, rnd_w = (np.array(case[name]).transpose(2, 0, 1) for name in ("rnd_h", "rnd_w"))
         assert np.array_equal(corners[..., 0], np.array(case["hgrids"])[:, None] + rnd_h)
         assert np.array_equal(corners[..., 1], np.array(case["wgrids"]) + rnd_w)
-        group_views = [
-            dover.View((), tuple((y, x) for y, x in group)) for group in corners.reshape(groups, 49, 2).tolist()
-        ]
-        frames = [group_views[t // case["aligned"]].of(formula(t, case["H"], case["W"])) for t in range(case["T"])]
+        by_group = corners.reshape(groups, 49, 2).tolist()
+        frames = [fragments(by_group[t // case["aligned"]], formula(t, case["H"], case["W"])) for t in range(case["T"])]
         if case["upsampled"]:
             assert np.abs(frames[0].astype(int) - enlarged).max() <= 1
         else:
@@ -80,8 +82,8 @@ def test_whole_frames_are_resized_as_the_authors_pinned_version_does(shared: Cal
     for number, case in enumerate(cases):
         official = expected[f"case{number}_antialias_false"].transpose(1, 2, 3, 0)
         for t, frame in enumerate(official):
-            result = dover.resize_square(formula(t, case["H"], case["W"], shift=3), case["out"][0])
-            assert np.abs(result.astype(int) - frame).max() <= 1
+            result = dover.resize_square(torch.from_numpy(formula(t, case["H"], case["W"], shift=3)), case["out"][0])
+            assert np.abs(result.numpy().astype(int) - frame).max() <= 1
 
 
 def test_a_draw_has_three_technical_views_and_an_aesthetic_one(shared: Callable[[str], Path]) -> None:
@@ -97,4 +99,4 @@ def test_a_draw_has_three_technical_views_and_an_aesthetic_one(shared: Callable[
 
 def test_small_frames_are_enlarged() -> None:
     technical, *_ = dover.draw_views(1, 32, 50, seed=0)
-    assert technical.of(formula(0, 32, 50)).shape == (224, 224, 3)
+    assert fragments(technical.corners, formula(0, 32, 50)).shape == (224, 224, 3)
