@@ -6,10 +6,9 @@ import sys
 from pathlib import Path
 
 import profile_peers
-import profile_scoring
 import pytest
 from messages import assert_mentions
-from mini_models import checkpoint, moving
+from mini_models import checkpoint
 
 from oasis.core.files import tables
 from oasis.core.files.dataframes import read_csv
@@ -156,10 +155,15 @@ def test_methods_side_by_side_begin_with_what_they_are_not_and_ours_are_counted_
         }
 
 
-def test_scoring_is_measured_over_all_frames(tmp_path: Path) -> None:
-    write_clip(tmp_path / "clip.mkv", moving(3, 16, 16), fps=25)
-    frames, _, peak = profile_scoring.score_pair((tmp_path / "clip.mkv", tmp_path / "clip.mkv"))
-    assert frames == 3 and peak > 0
+@pytest.mark.slow
+@pytest.mark.exhaustive
+def test_no_run_is_shorter_than_the_wait_that_stands_for_a_gpu(tmp_path, monkeypatch, published) -> None:
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet")))
+    clip, out = tmp_path / "clip.mkv", tmp_path / "rows.csv"
+    write_clip(clip, frames_to_tensor(builtin.render_clip("chelsea-zoom", frames=3, height=96, width=128).hr), fps=25)
+    assert run(monkeypatch, "profile_overlap.py", str(clip), "--height", "144", "--rounds", "1", "--csv", str(out)) == 0
+    ratios = [float(value) for name, value in read_csv(out)[["quantity", "value"]].to_numpy() if "run / wait" in name]
+    assert len(ratios) == 2 and min(ratios) >= 1
 
 
 @pytest.mark.slow
