@@ -135,9 +135,7 @@ def _counted(loaded: LoadedModel, trace: Trace, size: Size) -> CostRecord:
         flops = Quantity(value=profile.flops / size[0], size=format_size(size))
     memory = Quantity(value=profile.costs.total.peak_bytes, size=format_size(size), protocol=COUNTED)
     if any(map(is_external, model.modules())) or (profile.flops is None and not profile.parameters):
-        memory = Quantity(reason="it computes outside PyTorch")
-    elif not profile.parameters:
-        memory = Quantity()
+        memory = Quantity(reason="the model computes outside PyTorch")
     missing = ", ".join(profile.missing_operators) if profile.flops is not None else ""
     return CostRecord(
         parameters=None if profile.flops is None and not profile.parameters else profile.parameters,

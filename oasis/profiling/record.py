@@ -8,6 +8,8 @@ COST_SIZE = "32x180x320"
 """The default frames, height and width of the clip. Its 4x output is 1280x720, and as long as the clips of UDM10."""
 MAX_ROUNDS, TIMED_SECONDS = 6, 20.0
 """A clip is timed that often, or fewer times if those would take longer than that."""
+SCRIPT_SECONDS = 60.0
+"""The same limit for a script, of which only the duration with its start and its file I/O is known beforehand."""
 COUNTED, MEASURED = "counted from its tensors", "measured by torch's allocator"
 """The protocols of the peak memory. Only a timed run on a GPU measures it."""
 QUANTITIES = {"flops": "FLOPs", "time": "runtime", "memory": "peak memory"}
@@ -108,6 +110,6 @@ def describe_missing(reasons: Mapping[str, str]) -> Iterator[str]:
         yield f"{'costs' if len(names) == len(QUANTITIES) else ' or '.join(names)}, because {reason}"
 
 
-def rounds_within(seconds: float) -> int:
+def rounds_within(seconds: float, budget: float = TIMED_SECONDS) -> int:
     """Return how often a clip that takes so long is timed."""
-    return max(1, min(MAX_ROUNDS, int(TIMED_SECONDS / max(seconds, 1e-9))))
+    return max(1, min(MAX_ROUNDS, int(budget / max(seconds, 1e-9))))

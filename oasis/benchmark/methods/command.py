@@ -43,7 +43,7 @@ from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.model.loading import select_routing
 from oasis.networks.loader import Routing
-from oasis.profiling.record import CostRecord, rounds_within
+from oasis.profiling.record import SCRIPT_SECONDS, CostRecord, rounds_within
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.logs import describe_log, lines_in_log
 from oasis.profiling.scripts.script_record import profile_script
@@ -297,7 +297,7 @@ class CommandMethod(Method):
         one_pass = last["pixel"] * math.prod(clip.shape) if last["pixel"] else seconds_per_frame * clip.area
         counting = last["start"] + one_pass
         check = 0 if self.takes_many_clips else counting + one_pass
-        return counting + is_timed * (check + counting + one_pass * rounds_within(counting))
+        return counting + is_timed * (check + counting + one_pass * rounds_within(counting, SCRIPT_SECONDS))
 
     def _outputs(self, folder: Path, named: dict[str, BenchClip], status: int, log: Path) -> dict[str, Path]:
         """Return the complete outputs of a call, whatever its exit status. A call on one clip must have one."""

@@ -62,7 +62,7 @@ def absent_methods(board: BoardTable, column: Column, cost: str, reported: Seque
         if not math.isfinite(point["value"]):
             reasons.append(f"{line.title} (no {column.name})")
         elif not point["x"] > 0:
-            reasons.append(f"{line.title} (no {QUANTITIES[cost]})")
+            reasons.append(f"{line.title} ({'0' if point['x'] == 0 else 'no'} {QUANTITIES[cost]})")
     return ", ".join(reasons)
 
 

@@ -10,7 +10,7 @@ import numpy as np
 from oasis.core.runs.timing.load import LoadWatch
 from oasis.core.runs.timing.machine import describe_processor
 from oasis.profiling.kinds import expensive_operators
-from oasis.profiling.record import COUNTED, CostRecord, Quantity, rounds_within
+from oasis.profiling.record import COUNTED, SCRIPT_SECONDS, CostRecord, Quantity, rounds_within
 from oasis.profiling.scripts.costs import ScriptCount
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.model_rule import ScriptModel
@@ -41,7 +41,7 @@ def profile_script(program: Program, job: Job, size: str, *, is_timed: bool, adv
     """
     started = time.monotonic()
     reports = program.run(replace(job, name="count"))
-    rounds = rounds_within(time.monotonic() - started)
+    rounds = rounds_within(time.monotonic() - started, SCRIPT_SECONDS)
     model = ScriptModel(reports.trace, job.parts)
     count = ScriptCount.of_model(model)
     if not count.parts:

@@ -19,6 +19,8 @@ from oasis.profiling.trace.steps import Call, Run
 
 MAX_COLD_SHARE = 0.05
 """A time is warm if the first calls that it must include are at most this share of it, which bounds its error."""
+SIMILAR_WORK = (0.5, 1.5)
+"""A first call, which may set up a state, gets the scaled time of later calls if it has this share of their FLOPs."""
 
 
 def group_of(entry: Entry) -> str:
@@ -149,13 +151,18 @@ def model_calls(reports: Reports, plan: TimingPlan, *, warmed_up: bool = False) 
     calls["elapsed"] = calls["elapsed"].clip(lower=0)
     later = calls["elapsed"].mask(calls["is_first"])
     equals = later.groupby([calls["group"], calls["work"]], observed=True)
-    calls["is_cold"] = equals.transform("median").isna()
+    usual = (
+        calls[["elapsed", "work"]].mask(calls["is_first"]).groupby(calls["group"], observed=True).transform("median")
+    )
+    ratio = calls["work"] / usual["work"]
+    scaled = usual["elapsed"] * ratio.where(ratio.between(*SIMILAR_WORK))
+    calls["is_cold"] = equals.transform("median").fillna(scaled).isna()
     of_clip = np.array([plan.calls.get(group_of(entry), 0) * warmed_up for entry in entries])[calls["entry"]]
     by_group = calls.groupby("group", observed=True)["entry"]
     further = (by_group.transform("size") - of_clip).where(of_clip > 0, 0)
     calls["is_warm_up"] = by_group.cumcount() < further
     for name, share in {"low": 0.2, "seconds": 0.5, "high": 0.8}.items():
-        steady = equals.transform("quantile", share)
+        steady = equals.transform("quantile", share).fillna(scaled)
         calls[name] = later.mask(further > 0).fillna(steady).fillna(calls["elapsed"])
     return calls
 

@@ -218,6 +218,19 @@ def test_a_first_call_that_does_more_work_is_not_replaced_by_cheaper_ones():
     assert (times.modules, times.is_warm) == (13, False)
 
 
+def test_a_first_call_that_also_sets_up_a_state_gets_the_scaled_time_of_later_ones():
+    code = """
+    class Recurrent(nn.Sequential):
+        def forward(self, x, step):
+            return self[1](x) if step else super().forward(x)
+    model = Recurrent(Layer(1, first=50), nn.Sequential(*(Layer(1) for _ in range(4))))
+    for step in range(3):
+        model(lq, step)
+    """
+    _, times = measured(code)
+    assert (times.modules, times.is_warm) == (pytest.approx(5 + 4 + 4, abs=0.3), True)
+
+
 def test_compiling_is_warm_up_and_the_timer_costs_no_graph():
     code = """
     graphs = []
