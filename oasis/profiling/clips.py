@@ -95,19 +95,6 @@ def smooth_clip(model: Any, size: Size) -> Tensor:
     return clip[None].to(model.device, model.dtype)
 
 
-def count_clip(model: Any, size: Size) -> FlopCount:
-    """Count one call of a model, without computing it wherever possible.
-
-    Args:
-        model: The `.model` of a `LoadedModel`. It is not changed.
-        size: Frames, height and width of the input.
-
-    Returns:
-        The count.
-    """
-    return count_trace(trace_clip(model, size))
-
-
 def trace_clip(model: Any, size: Size) -> Trace:
     """Record one call of a model on a whole clip: on shapes if they show all its FLOPs, and otherwise on noise.
 

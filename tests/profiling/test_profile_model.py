@@ -30,6 +30,7 @@ from oasis.profiling import breakdown, clips
 from oasis.profiling.api import profile_model
 from oasis.profiling.flops import count_flops
 from oasis.profiling.formulas import register_formula
+from oasis.profiling.gpu.module_costs import count_trace
 
 HUGE = (40, 4320, 7680)
 """Its output alone would take 255 GB."""
@@ -73,12 +74,12 @@ MACS_BY_HAND = {
 )
 def test_published_networks_match_a_count_by_hand(name):
     size, macs = MACS_BY_HAND[name]
-    counted = clips.count_clip(networks.build(name).eval(), size)
+    counted = count_trace(clips.trace_clip(networks.build(name).eval(), size))
     assert counted.macs == macs
 
 
 def test_rlfn_matches_the_ntire_2024_baseline():
-    count = clips.count_clip(networks.build("rlfn").eval(), (1, 256, 256))
+    count = count_trace(clips.trace_clip(networks.build("rlfn").eval(), (1, 256, 256)))
     assert (count.macs, count.parameters) == pytest.approx((19.70e9, 0.317e6), rel=0.005)
 
 
@@ -87,7 +88,7 @@ def test_shapes_give_the_count_of_a_real_pass_with_window_attention():
 
     swin = SwinIR(embed_dim=12, depths=[2], num_heads=[2], window_size=4, upscale=2, upsampler="pixelshuffledirect")
     model = SingleImage("swin", 2, swin).eval()
-    traced = clips.count_clip(model, (2, 14, 20))
+    traced = count_trace(clips.trace_clip(model, (2, 14, 20)))
     real = count_flops(model, torch.zeros(1, 3, 2, 14, 20))
     assert traced.by_module == real.by_module
     assert real.by_operator["bmm"] == 2 * 2 * (16 * 20) * 4 * 16 * 12  # frames, blocks, tokens, FLOPs per token
