@@ -358,7 +358,9 @@ class Bench:
             self._publish(plan, leaderboard=self._is_publishing_due(sum(seconds.values())))
             logger.info(f"The scores are in {self.out / 'table.md'}. The costs follow; a small --cost-size is faster.")
         for method in sorted(methods, key=seconds.__getitem__):
+            identity = method.identity
             self.results.put_costs(method.name, plan.costs.record_of(method, deadline))
+            self.results.extend_identity(method.name, identity, method.identity)
             self.results.put_card(method.card())
             if can_publish and seconds[method] < max(seconds.values()) and self._is_publishing_due(0):
                 self._publish(plan, leaderboard=False)

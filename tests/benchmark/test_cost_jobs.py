@@ -225,6 +225,21 @@ def test_no_timing_hides_a_stored_runtime_and_plots_the_flops():
     assert table()["file_to_file_seconds_per_frame"].min() > 0
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_tables", "undrawn", "warm_processes")
+def test_a_file_that_only_the_cost_job_reads_decides_the_costs_and_replaces_no_scores(capsys):
+    passes = "for _ in range(int(open('extra.json').read()) if lq.shape[-1] > 16 else 1): output ="
+    Path("infer.py").write_text(SCRIPT.replace("output =", passes))
+    command = [*BENCH, "--method", f"one={FORMS['one']}", "--no-timing", "--cost-size", "2x8x20"]
+    Path("extra.json").write_text("2")
+    assert main(command) == main(command) == 0
+    assert table().loc["one", "flops_per_frame"] == 2 * flops_per_frame(2, 8, 20, is_routed=False)
+    assert capsys.readouterr().out.count("counting one") == 1 and not list(Path("out").glob("replaced*"))
+    Path("extra.json").write_text("1")
+    assert main(command) == 0
+    assert table().loc["one", "flops_per_frame"] == flops_per_frame(2, 8, 20, is_routed=False)
+
+
 def test_a_column_has_one_basis_and_its_caption_names_the_exceptions():
     def record(size, precision="float32", tf32="convolutions"):
         time = Quantity(value=1.0, size=size, hardware="H200")

@@ -48,6 +48,11 @@ class _Use:
     was_input: bool = False
     names: tuple[list[str], list[str]] = ([], [])
 
+    def is_only_output(self, path: str) -> bool:
+        """Return whether the call only wrote the file, or created and removed it, as `tempfile` does."""
+        is_temporary = set(self.kinds) == {"read", "write"} and not (self.was_input or os.path.lexists(path))
+        return set(self.kinds) == {"write"} or is_temporary
+
 
 class ScriptFiles:
     """The dependencies of a command during one run of the benchmark. Files are named from the command's folder.
@@ -122,7 +127,7 @@ class ScriptFiles:
         runs_programs = "program" in kinds or not self.is_observed or bool(shells)
         _add_unseen_writes(uses, started, source_search.files_written_by_shell(shells), runs_programs=runs_programs)
         self._note_own_writes(uses)
-        inputs = {path: use for path, use in uses.items() if set(use.kinds) != {"write"} or path in presumed}
+        inputs = {path: use for path, use in uses.items() if not use.is_only_output(path) or path in presumed}
         edited = {path for path, use in inputs.items() if self._was_edited(path, use)}
         edited |= {path for path, state in self._states.items() if self._state(path) != state}
         self._edited |= edited if runs_programs else edited - _unread_reports(uses)

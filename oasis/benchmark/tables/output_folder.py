@@ -107,6 +107,13 @@ class ResultsFolder:
             self._drop_costs(name)
         self.label(name, identity=method.identity, **({"code": {}} if len(stale) == len(exported) else {}))
 
+    def extend_identity(self, name: str, before: str, now: str) -> None:
+        """Keep the scores of a command whose identity has grown, because its cost job read further files."""
+        for path, file in self._exported(name).items():
+            if before != now and file.stated.made_by.startswith(before):
+                stated = replace(file.stated, made_by=file.stated.made_by.replace(before, now))
+                self._write(path, file._replace(fingerprint=stated.added_to(file.fingerprint), stated=stated))
+
     def _exported(self, name: str) -> dict[Path, _ScoreFile]:
         found = self._files.items()
         return {path: file for path, file in found if file.fingerprint["method"] == name and file.stated.made_by}
