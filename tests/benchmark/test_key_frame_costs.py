@@ -16,13 +16,16 @@ from oasis.redundancy.executing.exporting import export_frame
 
 
 class Net(nn.Module):
-    def __init__(self):
+    def __init__(self, passes=1):
         super().__init__()
+        self.passes = passes
         self.conv = nn.Conv2d(3, 3, 1, bias=False)
         nn.init.dirac_(self.conv.weight)
 
     def forward(self, x):
-        return F.interpolate(self.conv(x), scale_factor=4, mode="bicubic")
+        for _ in range(self.passes):
+            x = self.conv(x)
+        return F.interpolate(x, scale_factor=4, mode="bicubic")
 
 
 @pytest.mark.slow
@@ -34,11 +37,14 @@ def test_the_costs_of_key_frames_follow_the_cost_clip(speed, share, tmp_path):
     scene = (50 + 150 * F.interpolate(noise, scale_factor=64, mode="bicubic")[0]).byte()
     (tmp_path / "gt").mkdir()
     write_clip(tmp_path / "gt/pan.mkv", torch.stack([scene.narrow(2, speed * t, 256) for t in range(9)]), 25)
-    models = {name: oasis.load_model(Net(), value_range="0..1", key_frames=name == "keys") for name in ("all", "keys")}
+    nets = {"all": Net(), "keys": Net(), "twice": Net(2)}
+    models = {name: oasis.load_model(net, value_range="0..1", key_frames=name != "all") for name, net in nets.items()}
     result = oasis.bench(models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", cost_size="9x48x64")
-    whole, keys = (result.rows.records[f"results/measured/{name}-gt.csv"] for name in models)
+    whole, keys, twice = (result.rows.records[f"results/measured/{name}-gt.csv"] for name in models)
     assert whole.flops.value == 18 * 48 * 64 and whole.memory.value == 4 * (3 * 48 * 64 * (1 + 1 + 16) + 9)
-    assert keys.flops.value == pytest.approx(share * whole.flops.value)
+    in_network = twice.flops.value - keys.flops.value
+    assert in_network == pytest.approx(share * whole.flops.value)
+    assert (keys.flops.value > 1.01 * in_network) == bool(speed)  # the transfer of moving frames counts too
     assert keys.parameters == whole.parameters == 9 and keys.time.value > 0 and keys.memory.value > 0
 
 

@@ -86,7 +86,7 @@ def test_an_edit_is_named_and_neither_a_revert_nor_a_new_name_computes_anything(
     assert set(exported().scores["dataset"]) == {"clips+estimates"}
     assert costs_of(exported())["mine"].parameters == exported().cards["mine"].parameters == 3
     replaced = rows.load(Path("runs/bench/replaced-1/results"), Path("runs/bench/replaced-1/methods"))
-    assert (replaced.summary["mean"].item(), replaced.costs["parameters"].item()) == pytest.approx((first, 24))
+    assert (replaced.summary["mean"].item(), costs_of(replaced)["mine"].parameters) == pytest.approx((first, 24))
     Path("loads.log").unlink()
     with mock.patch.object(scores, "score", side_effect=AssertionError):
         assert value(run({"other": code(8)})) == first

@@ -88,7 +88,7 @@ def test_every_method_has_its_costs_in_the_order_that_was_given(result):
     assert (cells["plain"]["parameters"].text, cells["plain"]["flops"].text) == ("0", "0")
     # The input, the result of the convolution and the output are alive together, with all weights.
     assert cells["net"]["memory"].value == 4 * (3 * 8 * 180 * 320 * (1 + 1 + 16) + 84 + 90)
-    assert [cells[name]["memory"].text for name in cells] == ["", "", "94.9"]
+    assert [cells[name]["memory"].text for name in cells] == ["", "89.6", "94.9"]
     pages = [(result.out / name).read_text() for name in ("table.md", "table.tex", "leaderboard.md", "index.html")]
     pages[2] += (result.out / "leaderboard-notes.md").read_text()
     for text in (str(result), *pages):
