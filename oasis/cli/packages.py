@@ -22,6 +22,7 @@ PACKAGES_OF_MODULES = {
     "sklearn": "scikit-learn",
     "spandrel": "spandrel",
     "tensorboard": "tensorboard",
+    "threadpoolctl": "threadpoolctl",
     "timm": "timm",
     "torch": "torch",
     "torchvision": "torchvision",
