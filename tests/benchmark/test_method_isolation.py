@@ -1,6 +1,7 @@
 """No method affects another one or itself, and cached outputs are reused only while the method is the same."""
 
 import os
+import threading
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,6 +21,7 @@ from oasis.benchmark.methods.base import Method
 from oasis.cli import main
 from oasis.core.runs.formatting import format_duration
 from oasis.data.video.reading import read_clip
+from oasis.data.video.source import frame_arrays
 from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.networks.spec import ModelSpec
@@ -207,3 +209,25 @@ def test_a_missing_cuda_device_is_rejected_before_anything_is_written(tmp_path: 
     with pytest.raises(UserError, match="--device"):
         bench("bicubic", device="cuda", out=tmp_path / "out")
     assert not (tmp_path / "out").exists()
+
+
+def test_frames_are_read_while_the_model_runs_and_no_thread_outlives_its_failure(clips, monkeypatch) -> None:
+    read = threading.Semaphore(0)
+    is_armed = False
+
+    def counted(*arguments, **options):
+        for frame in frame_arrays(*arguments, **options):
+            read.release()
+            yield frame
+
+    def model(frames: Tensor) -> Tensor:
+        if is_armed:
+            raise RuntimeError(f"{sum(read.acquire(timeout=10) for _ in range(3))} frames were read")
+        return nearest(frames)
+
+    method = method_of(oasis.load_model(model, layout="bchw"))
+    monkeypatch.setattr("oasis.benchmark.methods.inference.frame_arrays", counted)
+    is_armed = True
+    with pytest.raises(UserError, match="3 frames were read") as failure:
+        output(method, clips[0])
+    assert failure.traceback and not [thread for thread in threading.enumerate() if "oasis" in thread.name]

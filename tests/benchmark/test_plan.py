@@ -56,7 +56,7 @@ def moments(planned):
 
 @pytest.mark.parametrize("memory", [48, 512])
 def test_simulated_8_gpus_and_64_cores_are_all_used_within_the_memory(memory):
-    together = moments(forecast(replace(SERVER, memory=memory * GB)))
+    together = moments(forecast(replace(SERVER, memory=memory * GB), clips=70, methods="ab"))
     counts = [(sum(job.needs.gpu for job in jobs), sum(not job.needs.gpu for job in jobs)) for jobs in together]
     gpus, cpus = max(counts)
     assert gpus == 8 and (cpus == 56 if memory == 512 else 8 < cpus < 56)
@@ -87,7 +87,17 @@ def test_outputs_are_scored_together_as_far_as_all_cores_stay_busy():
     assert outputs_per_job(SERVER, clips=8) == [3] * 8
 
 
-def test_slow_methods_and_custom_metrics_are_scored_alone():
+@pytest.mark.parametrize("workers", [1, 16])
+@pytest.mark.parametrize(("gpus", "seconds"), [((), 0.02), (("0",), 0.02), (("0",), 5)])
+def test_each_method_upscales_all_clips_before_their_outputs_are_scored_together(workers, gpus, seconds):
+    resources = replace(SERVER, workers=workers, cpus=workers, gpus=gpus)
+    planned = forecast(resources, 40, replace(SUPPLIED, inference=Inference(seconds=seconds)))
+    started = [job for _, job, change in planned.simulate({}) if change > 0]
+    assert "".join(job.item.method for job in started if job.kind == "upscale") == 40 * "a" + 40 * "b" + 40 * "c"
+    assert [1 + len(job.others) for job in started[120:]] == 40 * [3]
+
+
+def test_slow_methods_on_a_cpu_and_custom_metrics_are_scored_alone():
     assert outputs_per_job(LAPTOP, 2, replace(SUPPLIED, inference=Inference(seconds=0.02))) == [3, 3]
     assert outputs_per_job(LAPTOP, 2, replace(SUPPLIED, inference=Inference(seconds=5))) == [1] * 6
     assert outputs_per_job(LAPTOP, 2, replace(SUPPLIED, metrics=("psnr@y", "mine@own"))) == [1] * 6
@@ -117,15 +127,15 @@ def test_finished_jobs_correct_the_forecast():
     assert planned.estimate().seconds == pytest.approx(3 * 4 / 5 * before)
 
 
-@pytest.mark.parametrize("resources", [LAPTOP, SERVER])
-def test_what_cannot_fit_is_named_with_a_remedy(resources):
-    def obstacle(free=1000 * GB, **changes):
+def test_what_cannot_fit_is_named_with_a_remedy_but_tried_on_a_gpu():
+    def obstacle(resources=LAPTOP, free=1000 * GB, **changes):
         return next(forecast(resources, item=replace(ITEM, **changes)).obstacles(free), None)
 
     assert obstacle() is None
     assert_mentions(obstacle(inference=Inference(seconds=1, memory=40 * GB)), "memory --tile")
     assert_mentions(obstacle(metrics=(*ITEM.metrics, RAFT)), f"{RAFT} --metrics")
     assert_mentions(obstacle(free=5 * GB), "disk --delete-outputs")
+    assert obstacle(SERVER, inference=Inference(seconds=1, memory=40 * GB), metrics=(RAFT,)) is None
 
 
 @pytest.mark.parametrize("variable", ["SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU"])

@@ -68,6 +68,15 @@ def test_an_update_that_changes_no_pixel_is_checked_on_one_clip(sample):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("delete_outputs", [False, True])
+def test_outputs_in_the_codec_of_an_earlier_release_are_reused(delete_outputs):
+    with mock.patch.object(inference, "write_clip", lambda *arguments, fast: write_clip(*arguments)):
+        score, _ = run(delete_outputs=delete_outputs)
+    with edited_code({INFERENCE: with_statement}):
+        assert run(delete_outputs=delete_outputs) == (score, "b")
+
+
+@pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("step", ["inference", "input"])
 def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_revert_computes_nothing(step):

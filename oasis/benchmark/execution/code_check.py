@@ -6,14 +6,12 @@ as before are the method's other outputs reused.
 """
 
 import contextlib
-import itertools
 import math
 import time
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-
-import numpy as np
+from pathlib import Path
 
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.execution.jobs import Execution
@@ -22,9 +20,11 @@ from oasis.benchmark.planning.plan import Item
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.progress import logger
+from oasis.benchmark.store.records import ScoreRecord
 from oasis.core.provenance import code_version
 from oasis.core.runs import limits
 from oasis.core.runs.executor import Executor
+from oasis.data.clips import HashingFrames
 from oasis.data.video.source import frame_arrays
 
 
@@ -51,12 +51,25 @@ class _Outdated:
         new, old = self.row.outputs.get(self.clip.name), self.output
         if not (new and new.path and old.path) or new.frames != old.frames:
             return False
-        if new.record.sha256 == old.record.sha256 or old.is_deleted:
-            return new.record.sha256 == old.record.sha256
+        if new.record.sha256 == old.record.sha256:
+            return True
         with contextlib.suppress(OSError, ValueError):  # another encoder writes the same pixels as other bytes
-            clips = (frame_arrays(path, keep_depth=True) for path in (new.path, old.path))
-            return all(itertools.starmap(np.array_equal, zip(*clips, strict=True)))
+            earlier = self._scored_pixels() if old.is_deleted else {_hash_of_pixels(old.path)}
+            return _hash_of_pixels(new.path) in earlier
         return False
+
+    def _scored_pixels(self) -> set[str]:
+        """Return the hashes of the pixels from which its stored scores were computed."""
+        row, name = self.row, self.clip.name
+        metrics = () if row.peers else row.jobs[name].measures
+        keys = (row.score_key(name, metric, self.output.record.sha256) for metric in metrics)
+        return {record.facts["output_sha256"] for key in keys for record in row.store.find(ScoreRecord, key)}
+
+
+def _hash_of_pixels(path: Path) -> str:
+    frames = HashingFrames(frame_arrays(path, keep_depth=True))
+    deque(frames, maxlen=0)
+    return frames.content().sha256
 
 
 class CodeCheck:

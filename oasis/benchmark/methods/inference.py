@@ -26,6 +26,7 @@ from oasis.benchmark.upscale.worker import downscale
 from oasis.core.runs import user_code
 from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.seeding import seeded
+from oasis.core.runs.threads import read_ahead
 from oasis.data.video.source import clip_info, frame_arrays
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
@@ -39,6 +40,7 @@ from oasis.networks.state import preserved_state
 
 BUFFERED_FRAMES = 4
 """So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""
+FRAMES_AHEAD = 4
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
 
@@ -162,7 +164,7 @@ def write_output(
     frames: Sequence[int] | None = None,
     earlier: StoredFrames | None = None,
 ) -> Written:
-    """Upscale a clip into a lossless video.
+    """Upscale a clip into a lossless video. Other threads read and write while the model runs.
 
     Args:
         loaded: The model.
@@ -194,7 +196,7 @@ def write_output(
     with mock.patch.object(tempfile, "tempdir", str(out.parent.absolute())), contextlib.closing(computed()) as outputs:
         rest = _merged(outputs, earlier, shares)
         first = list(itertools.islice(rest, BUFFERED_FRAMES if frames else 0))
-        write_clip(out, itertools.chain(first, rest), fps, fast=frames is not None)
+        write_clip(out, itertools.chain(first, rest), fps, fast=True)
     copied_seconds = sum(clock.earlier[: max(0, len(shares) - len(clock.seconds))])
     is_whole = len(shares) == clip.size.frames or frames is None
     record = OutputRecord(
@@ -252,7 +254,8 @@ def _upscale_clip(
     loaded = for_scale(loaded, clip.size.scale)
     shrink = max(1, loaded.model.scale // clip.size.scale)
     if wanted is None or loaded.capabilities.key_frames or not loaded.capabilities.is_frame_wise:
-        yield from _upscale(loaded, protocol, clock.reading(_read(clip.lq)), shrink, wanted)
+        with contextlib.closing(read_ahead(_read(clip.lq), FRAMES_AHEAD)) as ahead:
+            yield from _upscale(loaded, protocol, clock.reading(ahead), shrink, wanted)
     elif wanted:  # no other frame is even decoded
         numbers = sorted(wanted)
         frames = clock.reading(map(frames_to_tensor, clip.input_frames(numbers)))
@@ -263,7 +266,7 @@ def _upscale_clip(
 
 
 def _read(path: Path) -> Iterator[UInt[Tensor, "3 h w"]]:
-    return map(frames_to_tensor, frame_arrays(path, keep_depth=True))
+    yield from map(frames_to_tensor, frame_arrays(path, keep_depth=True))
 
 
 def _with_progress(outputs: Iterable[_Upscaled], total: int | None, label: str) -> Iterator[_Upscaled]:

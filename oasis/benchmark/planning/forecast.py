@@ -146,13 +146,10 @@ class PlanForecast:
         )
 
     def obstacles(self, free_bytes: int) -> Iterator[str]:
-        """Yield what cannot fit into memory or onto the disk, each with a remedy."""
+        """Yield what cannot fit into memory or onto the disk, each with a remedy. A job on a GPU is simply tried."""
         for job in self.jobs:
-            needs = job.needs
-            if needs.gpu and needs.gpu_memory > self.resources.gpu_memory > 0:
-                yield self._describe_lack(job, needs.gpu_memory, self.resources.gpu_memory, "GPU memory")
-            elif not needs.gpu and needs.memory - WORKER_BYTES > self.resources.memory:
-                yield self._describe_lack(job, needs.memory, self.resources.memory, "memory")
+            if not job.needs.gpu and job.needs.memory - WORKER_BYTES > self.resources.memory:
+                yield self._describe_lack(job)
         if (disk := self.estimate().disk) > free_bytes:
             option = "fewer --workers" if self.settings.deletes_outputs else "--delete-outputs"
             yield (
@@ -160,7 +157,7 @@ class PlanForecast:
                 f"{option}, put --work on another disk, or use less data with --sample, --limit or --clips"
             )
 
-    def _describe_lack(self, job: PlannedJob, needed: int, available: int, what: str) -> str:
+    def _describe_lack(self, job: PlannedJob) -> str:
         item = job.item
         culprit = item.method
         remedy = "split it with --tile FRAMESxHEIGHTxWIDTH, shorten the clips with --limit, or leave the method out"
@@ -168,8 +165,8 @@ class PlanForecast:
             culprit = max(sorted(metrics), key=lambda name: costs.memory(name, *item.scored_size))
             remedy = "pass --metrics without it, or with another of its protocols (`oasis metrics` lists them)"
         return (
-            f"{culprit} needs about {_gigabytes(needed)} of {what} for the clip {item.clip}, but "
-            f"{_gigabytes(available)} are available; {remedy}"
+            f"{culprit} needs about {_gigabytes(job.needs.memory)} of memory for the clip {item.clip}, but "
+            f"{_gigabytes(self.resources.memory)} are available; {remedy}"
         )
 
 

@@ -14,9 +14,9 @@ from oasis.score.metrics import costs
 
 FRAME = 720 * 1280
 """The output pixels of the frame to which rates refer."""
-FILE_SECONDS = 0.05
+FILE_SECONDS = 0.025
 """Seconds on one core to write such a frame, or to read and check it."""
-STORED_BYTES = 0.6 * FRAME
+STORED_BYTES = 0.9 * FRAME
 JOB_SECONDS = 0.5
 """What a job takes at any size."""
 SHARED_THREADS = 8
@@ -31,7 +31,7 @@ class Inference:
         seconds: Estimated seconds per `FRAME`.
         frames: How many frames are computed, if not all.
         overhead: Estimated seconds per job, such as for starting a process.
-        memory: Estimated bytes on the device.
+        memory: Estimated bytes of RAM on a CPU.
         disk: Estimated bytes of temporary files.
         is_copy: The output exists, and only some of its frames are copied.
         in_caller: See `Needs`.
@@ -147,8 +147,9 @@ class Settings:
 def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
     """Return the jobs for these items, in the order in which they should start.
 
-    Items are taken in batches: first their inference, which can use all cores, then their scoring, one core each.
+    Items are taken in batches: first their inference, method by method so that each loads once, and then their scoring.
     """
+    position = {item: number for number, item in enumerate(items)}
     jobs: list[PlannedJob] = []
     finishes: list[PlannedJob] = []
     for batch in _batches(items, settings):
@@ -160,42 +161,49 @@ def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
                 earlier = finishes[number * len(group) : (number + 1) * len(group)] or finishes
             batch_jobs += _jobs_of_group(group, tuple(earlier), settings, unscored)
         finishes = [job for job in batch_jobs if job.kind == "finish"]
-        if settings.is_round:  # with the longest first, all cores finish together
-            batch_jobs.sort(key=lambda job: -job.seconds if job.kind == "score" else 0)
-        jobs += sorted(batch_jobs, key=lambda job: ("upscale", "align", "score", "preview", "finish").index(job.kind))
+        jobs += sorted(batch_jobs, key=lambda job: _rank(job, position[job.item], settings))
     return jobs
 
 
+def _rank(job: PlannedJob, position: int, settings: Settings) -> tuple[int, float]:
+    """Order the jobs of a batch. In a round the longest are scored first, so that all cores finish together."""
+    within_kind = {"upscale": position, "score": -job.seconds if settings.is_round else 0}
+    return ("upscale", "align", "score", "preview", "finish").index(job.kind), within_kind.get(job.kind, 0)
+
+
 def _batches(items: Sequence[Item], settings: Settings) -> Iterator[list[list[Item]]]:
-    """Yield batches of groups."""
+    """Yield batches of groups: all clips of some methods, or as few as keep the workers busy if outputs are deleted."""
     if settings.is_round and settings.workers > 1:
-        yield _groups(items, settings)
+        yield list(itertools.chain(*_groups(items, settings)))
         return
     for _, table in itertools.groupby(items, key=lambda item: item.dataset):
-        groups = _groups(list(table), settings)
-        stored = len(groups[0]) if settings.deletes_outputs else 1
-        size = 1 if settings.workers == 1 else max(1, 2 * settings.workers // stored)
-        yield from (groups[start : start + size] for start in range(0, len(groups), size))
+        for groups in _groups(list(table), settings):
+            size = len(groups)
+            if settings.deletes_outputs:
+                size = 1 if settings.workers == 1 else max(1, 2 * settings.workers // len(groups[0]))
+            yield from (groups[start : start + size] for start in range(0, len(groups), size))
 
 
-def _groups(items: Sequence[Item], settings: Settings) -> list[list[Item]]:
-    """Group the items of each clip that wait for each other: all under --align common, or else the quick ones."""
-    by_key = defaultdict[object, list[Item]](list)
+def _groups(items: Sequence[Item], settings: Settings) -> list[list[list[Item]]]:
+    """Return the items of each clip that wait for each other, and apart from them those of each slow method."""
+    groups = defaultdict[str, dict[tuple[str, str], list[Item]]](dict)
     for item in items:
-        by_key[(item.dataset, item.clip) if settings.common or _is_quick(item, settings) else item].append(item)
-    return list(by_key.values())
+        method = "" if settings.common or _is_scored_with_others(item, settings) else item.method
+        groups[method].setdefault((item.dataset, item.clip), []).append(item)
+    return [list(by_clip.values()) for by_clip in groups.values()]
 
 
-def _is_quick(item: Item, settings: Settings) -> bool:
-    """Return whether an output takes less time to make than to score. Otherwise sharing would only delay the others."""
-    if not (item.metrics or item.sample):
+def _is_scored_with_others(item: Item, settings: Settings) -> bool:
+    """Return whether an output joins the others. On a CPU it would only delay them if it is slower made than scored."""
+    if not (metrics := (*item.metrics, *item.sample)):
         return False
     if item.inference is None or item.inference.is_copy:
         return True
     if not item.has_gt:  # an input is small, so there is little to share
         return False
-    on_cpu = [name for name in (*item.metrics, *item.sample) if not workload.uses_gpu(name, settings.device)]
-    return _upscale_job(item, item.inference, (), settings).seconds < _score_job([item], on_cpu, (), settings).seconds
+    if settings.device != "cpu":
+        return True
+    return _upscale_job(item, item.inference, (), settings).seconds < _score_job([item], metrics, (), settings).seconds
 
 
 def _jobs_of_group(
@@ -240,8 +248,7 @@ def _upscale_job(item: Item, inference: Inference, after: tuple[PlannedJob, ...]
         memory = WORKER_BYTES + inference.memory
         needs = Needs(cpus=threads, memory=memory, in_caller=inference.in_caller)
     else:
-        memory = GPU_WORKER_BYTES
-        needs = Needs(memory=memory, gpu=True, gpu_memory=inference.memory, in_caller=inference.in_caller)
+        needs = Needs(memory=GPU_WORKER_BYTES, gpu=True, in_caller=inference.in_caller)
     frames = item.computed_frames * item.frame_area
     return PlannedJob("upscale", item, after, needs, inference.overhead + frames * (seconds + FILE_SECONDS))
 

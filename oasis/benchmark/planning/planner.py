@@ -126,7 +126,8 @@ class Planner:
     def inference(self, row: BenchRow, clip: BenchClip) -> plan.Inference:
         """Return what it takes to make the whole output of a clip."""
         method = row.method
-        if isinstance(method, ModelMethod) and clip.size not in self._requirements.get(method, ()):
+        is_on_cpu = self.request.chosen_device == "cpu"  # a GPU is tried, so nothing is loaded for an estimate
+        if is_on_cpu and isinstance(method, ModelMethod) and clip.size not in self._requirements.get(method, ()):
             sizes = self._sizes.get(method, {clip.size})  # of all datasets, so that it is loaded once
             self._requirements.setdefault(method, {}).update(method.requirements(sizes))
         memory, disk = self._requirements.get(method, {}).get(clip.size, (0, 0))
