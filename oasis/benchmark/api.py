@@ -102,7 +102,7 @@ def bench(
         vary: The values of each ``{NAME}`` in the methods and their options. Each combination gives a row.
         controls: The number of random routings of equal cost that each routing is compared with.
         keep_versions: Keep the outputs of this many versions of each name. The scores of all versions are kept.
-        timeout: End a call of a command after this time, written as `budget` is. Its clips then fail.
+        timeout: End a call of a command or of file.py:Name after this time, written as `budget` is. Its clips fail.
         cost_size: Frames, height and width of the input clip on which the FLOPs, runtime and peak memory of every
             method are measured, as "32x180x320" (the default) or as three integers.
 

@@ -72,7 +72,7 @@ def load(
     if entry.setup or split_reference(source) or _is_reduced_user_code(source):
         spec = _spec_of(entry)
         title = title or default_title(spec.source if split_reference(source) else spec.weights or source)
-        return [IsolatedMethod(file_name(title), title, spec, device, overrides, store)]
+        return [IsolatedMethod(file_name(title), title, spec, device, overrides, store, request.timeout)]
     if kind == "outputs":
         title = title or Path(source).resolve().stem
         outputs = OutputsMethod(file_name(title), title, Path(source))

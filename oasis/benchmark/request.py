@@ -125,7 +125,7 @@ class BenchRequest:
         work: The folder of the caches; by default in `out`.
         workers: The most jobs at a time.
         engine: Whether jobs run on this machine or on a Ray cluster.
-        timeout: The seconds after which a call of a command is ended, or None for no limit.
+        timeout: The seconds after which a call of a command or of file.py:Name is ended, or None for no limit.
         fetch: Download missing weights first.
         cache: Reuse the outputs of earlier runs.
         delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.

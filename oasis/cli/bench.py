@@ -96,7 +96,7 @@ def add(commands: Commands) -> None:
                            model is benchmarked like a --method
         --work WORK        cache folder for clips, outputs and scores, from which an interrupted run resumes (default:
                            OUT/work)
-        --timeout DURATION  end a call of a command after this time, such as 30m; its clips then fail
+        --timeout DURATION  end a call of a command or of file.py:Name after this time, such as 30m; its clips fail
         --delete-outputs   delete each output that the benchmark made, once it is scored and previewed
         --keep-versions N=2  keep the outputs of the last N versions of each name; all scores are kept
         --workers N={limits.available_cpus()}  the most jobs at a time; fewer run if memory is short, and one per GPU

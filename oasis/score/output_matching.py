@@ -161,3 +161,19 @@ def _without_previews(paths: Sequence[Path]) -> list[Path]:
 def is_lossy(decoder: str) -> bool:
     """Return whether a decoder, as named by `source.Info`, belongs to a lossy format."""
     return not any(word in LOSSLESS for word in re.split(r"\W+", decoder.lower()))
+
+
+def has_lost_detail(path: Path, decoder: str = "") -> bool:
+    """Return whether a clip is lossily compressed; False if it is unreadable. `decoder` saves opening it.
+
+    x264 with -crf 0, as in DOVE's videos, is not. It stores its options in the first frame.
+    """
+    try:
+        if not is_lossy(decoder or clip_info(path, frames=1).decoder):
+            return False
+        if not path.is_file():
+            return True
+        with path.open("rb") as file:
+            return re.search(rb"x264 - core .* rc=cqp .*qp=0\b", file.read(65536)) is None
+    except (OSError, ValueError):  # scoring reports that
+        return False

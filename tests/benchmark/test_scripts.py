@@ -1,6 +1,7 @@
 """Commands and recipes: what a script is given, where it runs, and what is kept of its outputs."""
 
 import functools
+import shlex
 import shutil
 import sys
 import venv
@@ -195,11 +196,26 @@ def test_an_invalid_recipe_names_its_field(line: str) -> None:
         ("--method dove --clone . --python gone", "--python gone"),
         ("--method dove --clone . --window 3", "--window dove"),
         ("--method bicubic --names a=b", "--names folder"),
+        ("--method 'copy.sh {input}'", "{output} wrap folder --method"),
     ],
 )
 def test_misplaced_options_are_errors(arguments: str, message: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["bench", *arguments.split()]) == 2
+    assert main(["bench", *shlex.split(arguments)]) == 2
     assert_mentions(capsys.readouterr().err, message)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("crf", [0, 18])
+def test_lossy_outputs_are_marked_in_a_folder_and_from_a_command_that_is_cropped(crf: int, undrawn: None) -> None:
+    for folder in ("clips", "made"):
+        Path(folder).mkdir()
+    write_clip("clips/a", gt := mini_models.moving(3, 64, 80), 25)
+    write_clip("made/a.mp4", gt, 25, crf=crf)
+    write("run.sh", 'cp made/a.mp4 "$2"')
+    methods = {"script": ScriptSpec("run.sh {input} {output}", frame_multiple="3n"), "folder": "made"}
+    bench(methods, data="clips", metrics="psnr", limit=2, timing=False, out="out")
+    table = Path("out/table.md").read_text()
+    assert [f"{title} is lossily compressed" in table for title in methods] == [bool(crf)] * 2
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import mini_models
 import psutil
 import pytest
 import torch.nn.functional as F
-from messages import assert_mentions
+from messages import assert_mentions, raises_about
 
 import oasis
 from oasis.benchmark.methods.model import ModelMethod
@@ -50,6 +50,14 @@ def test_a_silent_command_is_reported_and_ended_at_its_time_limit(monkeypatch, c
     said = capsys.readouterr().err
     assert_mentions(said, "printed nothing .log ended --timeout")
     wait_until(all_have_ended)
+
+
+@pytest.mark.slow
+def test_a_model_that_hangs_is_ended_at_its_time_limit():
+    Path("net.py").write_text("import time\ndef up(x):\n    time.sleep(600)\n")
+    with raises_about("ours ended --timeout"):
+        oasis.bench({"ours": "net.py:up"}, data="clips", metrics="psnr", timeout=2)
+    assert not [child for child in psutil.Process().children(recursive=True) if "isolation" in str(child.cmdline())]
 
 
 def test_a_command_ends_when_oasis_is_killed():

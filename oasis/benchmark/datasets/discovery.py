@@ -21,7 +21,7 @@ from oasis.data.pairs import Version
 from oasis.data.video.entries import visible_entries
 from oasis.data.video.source import Info, clip_info
 from oasis.errors import UserError
-from oasis.score.output_matching import is_lossy
+from oasis.score.output_matching import has_lost_detail
 
 BUILTIN = "builtin-test"
 DEFAULT_RECIPE = "bi"
@@ -118,7 +118,7 @@ class Dataset:
     def lossy_clips(self) -> list[str]:
         """Return the clips whose ground truth, or without one whose input, is compressed lossily."""
         paths = (self.gt_paths or self.inputs).items()
-        return [clip for clip, path in paths if is_lossy(self.infos[path].decoder) and not _is_lossless_x264(path)]
+        return [clip for clip, path in paths if has_lost_detail(path, self.infos[path].decoder)]
 
     def altered_clips(self) -> list[str]:
         """Return the clips whose content or frame size is known to differ from the published dataset."""
@@ -129,14 +129,6 @@ class Dataset:
     def _published_size(self, clip: str) -> str:
         confirmed = None if "hr_size" in self.card.uncertain else self.card.size("hr_size", clip)
         return str(confirmed or self.card.fingerprints.get(clip, "").partition(" ")[0])
-
-
-def _is_lossless_x264(path: Path) -> bool:
-    """Return whether x264 wrote a video with -crf 0, as DOVE's are; it stores its options in the first frame."""
-    if not path.is_file():
-        return False
-    with path.open("rb") as file:
-        return re.search(rb"x264 - core .* rc=cqp .*qp=0\b", file.read(65536)) is not None
 
 
 def plain_name(name: str) -> str:

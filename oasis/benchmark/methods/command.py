@@ -51,7 +51,7 @@ from oasis.routing import RoutingTable
 from oasis.score import workload
 from oasis.score.align.matrix import is_untagged_video
 from oasis.score.align.policy import MATRICES
-from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
+from oasis.score.output_matching import find_outputs, has_lost_detail, match_only_output, match_outputs
 
 INPUT, OUTPUT = "{input}", "{output}"
 TRIAL_FRAMES = 2
@@ -244,6 +244,7 @@ class CommandMethod(Method):
             self._tell_match(clip, path.relative_to(scratch))
             is_short = self.may_lack_frames and _readable_frames(path) < clip.size.frames
             record = replace(used, is_short=is_short, seconds=seconds * math.prod(clip.size) / pixels)
+            record = replace(record, is_lossy=has_lost_detail(path))  # before `_keep` converts it
             yield clip, Written(self._keep(clip, path), record)
         shutil.rmtree(scratch)
 
@@ -353,7 +354,7 @@ class CommandMethod(Method):
             return target
         frames = itertools.islice(frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count)
         cropped = (frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
-        write_clip(target, cropped, fps)
+        write_clip(target, cropped, fps, fast=True)
         return target
 
 

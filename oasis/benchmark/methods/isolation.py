@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 import torch
 
 from oasis.core.runs import allocator
+from oasis.core.runs.formatting import format_duration
 from oasis.core.runs.user_code import describe_bug, describe_error
 from oasis.errors import UserError
 
@@ -55,7 +56,7 @@ class _Client:
         self.child: int | None = None
         self.last_output = ""
 
-    def call(self, request: _Call, keep: Hashable | None) -> Any:
+    def call(self, request: _Call, keep: Hashable | None, time_limit: float | None) -> Any:
         if keep is None or keep != self.resident:
             self.release()
         if self.server is None or self.server.poll() is not None:
@@ -65,6 +66,8 @@ class _Client:
                 self.connection.send(None)
                 self.child = self.connection.recv()
             self.connection.send(request)
+            if not self.connection.poll(time_limit):
+                raise TimeoutError
             reply = self.connection.recv()
         except BaseException:
             self.close()
@@ -118,7 +121,13 @@ _is_child = False
 atexit.register(_client.close)
 
 
-def call_isolated(context: str, function: Callable[..., T], *arguments: Any, keep: Hashable | None = None) -> T:
+def call_isolated(
+    context: str,
+    function: Callable[..., T],
+    *arguments: Any,
+    keep: Hashable | None = None,
+    time_limit: float | None = None,
+) -> T:
     """Call a function in a fresh process, and copy what it printed to stderr.
 
     Args:
@@ -126,18 +135,23 @@ def call_isolated(context: str, function: Callable[..., T], *arguments: Any, kee
         function: An importable function. Its arguments and its result must be picklable.
         *arguments: Passed to the function.
         keep: Consecutive calls with the same key share one process, until `release`.
+        time_limit: The seconds after which the process is ended.
 
     Returns:
         The function's result.
 
     Raises:
-        UserError: If the function raises an exception or the process dies.
+        UserError: If the function raises an exception, or the process dies or exceeds the time limit.
         ValueError: If the exception looks like a bug in OASIS.
     """
     with tempfile.NamedTemporaryFile(prefix="oasis-", suffix=".log") as log:
         pickled = pickle.dumps((function, arguments))
         request = _Call(pickled, os.getcwd(), dict(os.environ), sys.path, torch.get_num_threads(), log.name)
-        reply = _client.call(request, keep)
+        try:
+            reply = _client.call(request, keep, time_limit)
+        except TimeoutError:
+            problem = f"its process was ended after {format_duration(time_limit or 0)}"
+            reply = None, UserError(f"{context}: {problem}; raise --timeout if it needs longer")
         output = Path(log.name).read_text(errors="replace")
     if output != _client.last_output:  # every fresh process repeats the same warnings
         sys.stderr.write(output)

@@ -1,6 +1,5 @@
 """Finished outputs as a benchmark method."""
 
-import contextlib
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -17,10 +16,9 @@ from oasis.core import runs
 from oasis.core.provenance.identity import Identity
 from oasis.data.pairs import words_of
 from oasis.data.video.entries import visible_entries
-from oasis.data.video.source import clip_info
 from oasis.errors import UserError
 from oasis.score.align.matrix import is_untagged_video
-from oasis.score.output_matching import find_outputs, is_lossy, match_only_output, match_outputs
+from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 
 
 class OutputsMethod(Method):
@@ -101,13 +99,6 @@ class OutputsMethod(Method):
     def applies_to(self, dataset: Dataset) -> bool:
         """Return whether it has any output of a dataset."""
         return bool(self.paths[dataset.name])
-
-    def warnings(self, dataset: Dataset) -> list[str]:
-        """Return a warning if the outputs are lossily compressed, which affects the scores."""
-        with contextlib.suppress(OSError, ValueError):  # unreadable clips are reported in their rows
-            if any(is_lossy(clip_info(path, frames=1).decoder) for path in self.paths[dataset.name].values()):
-                return [f"The outputs of {self.title} are lossily compressed"]
-        return []
 
     def input_files(self) -> list[Path]:
         """Return its folder."""

@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -107,12 +108,14 @@ class IsolatedMethod(_PythonMethod):
         device: str,
         overrides: Overrides = DEFAULTS,
         results: ResultStore | None = None,
+        time_limit: float | None = None,
     ) -> None:
         super().__init__(name, title, device, overrides, results)
         exclusive_gpus.check_free(device, title)
         self.spec = spec
+        self._isolated = partial(isolation.call_isolated, time_limit=time_limit)
         arguments = (f"{title} cannot be loaded", _inspect, spec, title, device, overrides, self.routing)
-        self.summary = self._summarise(spec.to_text(), lambda: isolation.call_isolated(*arguments))
+        self.summary = self._summarise(spec.to_text(), lambda: self._isolated(*arguments))
 
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with the model, in another process."""
@@ -120,7 +123,7 @@ class IsolatedMethod(_PythonMethod):
         may_stay = self.spec.stateful is False and not exclusive_gpus.is_exclusive(self.device)
         keep = (self.name, self.identity) if may_stay else None
         settings = (self.summary.spec, self.title, self.device, self.overrides.dtype, self.routing)
-        return isolation.call_isolated(context, _load_and_call, settings, function, arguments, keep=keep)
+        return self._isolated(context, _load_and_call, settings, function, arguments, keep=keep)
 
     def edited_files(self) -> list[str]:
         """Also return the new code and weights in the folders that it lists, because each clip loads it again."""

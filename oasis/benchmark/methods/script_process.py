@@ -92,7 +92,8 @@ class Script:
         if len(inputs) > 1 or (needs_output and not (inputs and "{output}" in self.placeholders)):
             raise UserError(
                 f"the command {self.recipe.command!r} must contain both {{output}} and one of {', '.join(INPUTS)}; "
-                f"or name a recipe: {', '.join(RECIPES)}"
+                f"or name a recipe: {', '.join(RECIPES)}. If it always writes to a folder of its own, wrap it in a "
+                "shell script that moves the results to {output}, or run it yourself and pass that folder as --method"
             )
         return next(iter(inputs), "{input}")
 

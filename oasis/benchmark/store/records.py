@@ -30,6 +30,7 @@ class OutputRecord(ResultRecord):
         computed: With key frames, the mean of `shares`.
         drift: The frame from which it drifts from its input, if it does.
         is_short: Whether a command wrote fewer frames than it got.
+        is_lossy: Whether a command compressed it lossily.
         code: The version of the code of OASIS that made it, for `oasis.core.provenance.code_version`.
         is_confirmed: Whether other code made it, which gave the same pixels in a check of other clips.
         edited: The files of the method that changed while it ran. Only earlier versions stored such an output.
@@ -52,6 +53,7 @@ class OutputRecord(ResultRecord):
     computed: float | None = None
     drift: int | None = None
     is_short: bool = False
+    is_lossy: bool = False
     code: str = ""
     is_confirmed: bool = False
     edited: Sequence[str] = ()

@@ -27,6 +27,7 @@ from oasis.score.align.inspection import PLACED
 from oasis.score.align.matrix import describe_matrices
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.metrics.meter import Result
+from oasis.score.output_matching import has_lost_detail
 from oasis.score.sampled_metrics import sampled_name, unit_of
 
 CONFIRMED = "reuses outputs from earlier code of OASIS, which gave the same pixels in a check"
@@ -115,6 +116,10 @@ class _RowExport:
         is_equal = all(fact["output_sha256"] == fact["reference_sha256"] for fact in facts)
         return is_equal and len(self.row.blank_frames(clip)) < self.row.clips[clip].size.frames
 
+    def _is_lossy(self, clip: str) -> bool:
+        supplied = self.row.method.supplied_output(self.row.clips[clip])
+        return has_lost_detail(supplied) if supplied else self.outputs[clip].record.is_lossy
+
     def _is_supplied_as_output(self, clip: str) -> bool:
         """Return whether the user supplied the file, other than by naming the ground truth itself as a method."""
         method, dataset = self.row.method, self.row.prepared.original
@@ -199,6 +204,7 @@ class _RowExport:
         findings = {
             "drifts from its input on": [f"{clip} (from frame {frame})" for clip, frame in drifts.items()],
             "equals the ground truth on": self.copies,
+            "is lossily compressed on": list(filter(self._is_lossy, records)),
             "lacks frames of": [clip for clip, length in lengths.items() if length < self.row.clips[clip].size.frames],
             "would mix two versions, and was discarded. These files changed during the run:": sorted(
                 {name for output in self.row.outputs.values() for name in output.record.edited}
