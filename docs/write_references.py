@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from oasis import cli
-from oasis.benchmark.entries import SETUP, MethodEntry
+from oasis.benchmark.entries import SETUP, DatasetEntry, MethodEntry
 from oasis.benchmark.options import Kind, kinds_of
 from oasis.benchmark.request import BenchRequest
 from oasis.core import files
@@ -151,10 +151,13 @@ def experiment_sections() -> Iterator[str]:
     """Yield the paragraphs of the page on the experiment file."""
     yield "# Experiment file"
     yield (
-        "[Experiments](../experiments.md#the-file) explains the file, which begins with `version: 1`. "
+        "[Experiments](../experiments.md#the-file) explains the file, which begins with `version: 2`. "
         "A key means the same as [the option of `oasis bench`](commands.md#oasis-bench) that has its name."
     )
     yield markdown_table(["Key", "Value", "Default"], _key_rows(kinds_of(BenchRequest), BenchRequest))
+    yield "## Datasets"
+    yield "Each item of `datasets` is a path, or has a `path` and any of the other keys:"
+    yield markdown_table(["Key", "Value"], (row[:2] for row in _key_rows(kinds_of(DatasetEntry), DatasetEntry)))
     yield "## Methods"
     yield "Each item of `methods` has one of the keys `model`, `command` and `outputs`, and any of these:"
     rows = _key_rows(kinds_of(MethodEntry) | SETUP, MethodEntry)

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from oasis.benchmark.entries import MethodEntry, MethodSource
+from oasis.benchmark.entries import DATASETS, MethodEntry, MethodSource
 from oasis.benchmark.experiment.opening import opened_request
 from oasis.benchmark.method_loading import default_title
 from oasis.benchmark.methods.network_choices import OASIS_MODELS, TITLES
@@ -17,6 +17,7 @@ from oasis.networks.loader import Routing
 from oasis.score.api_arguments import Metrics, parse_metrics
 
 Methods: TypeAlias = "Mapping[str, MethodSource] | Sequence[MethodSource] | MethodSource | None"
+Data: TypeAlias = Path | str | Mapping[str, Any]
 Routings: TypeAlias = Routing | Sequence[Routing]
 
 
@@ -24,7 +25,7 @@ def bench(
     methods: Methods = None,
     *,
     config: Path | str | None = None,
-    data: Path | str | None = None,
+    data: Data | Sequence[Data] | None = None,
     sets: Sequence[str] | str | None = None,
     limit: int | None = None,
     clips: int | None = None,
@@ -70,8 +71,9 @@ def bench(
             adds a checkpoint and a calling convention), the result of `oasis.load_model`, a published name such as
             ``"bicubic"``, a folder of outputs, a command with ``{input}`` and ``{output}``, or a `ScriptSpec`.
         config: An experiment's file. The other arguments override it, and `methods` are added to it.
-        data: A folder of test sets or of plain clips. Defaults to the built-in clips.
-        sets: Use only these test sets of the folder.
+        data: A folder of test sets or of plain clips, or a list of these. An item may also be a mapping with the keys
+            "path", "title", "metrics" and "inputs". Defaults to the built-in clips.
+        sets: Use only these test sets.
         limit: Use only the first frames of each clip.
         clips: Use only the first clips of each test set.
         metrics: Replaces the standard metrics of each test set. It takes names and custom metrics, as
@@ -115,6 +117,7 @@ def bench(
     """
     names_of_metrics, functions = parse_metrics(metrics or None, workers if isinstance(workers, int) else 1)
     entries = _entries(methods)
+    datasets = None if data is None else DATASETS.checked("data", data)
     shared: dict[str, Any] = {}
     for name, value in {"dtype": dtype, "tile": tile, "names": names, "routing": routing, "version": version}.items():
         if isinstance(value, Mapping):
@@ -124,12 +127,12 @@ def bench(
         elif value is not None and name == "version":
             entries = [replace(entry, version=str(value)) for entry in entries]
     options = {
-        **{"data": data, "sets": sets, "limit": limit, "clips": clips, "metrics": names_of_metrics, "align": align},
+        **{"datasets": datasets, "sets": sets, "limit": limit, "clips": clips, "metrics": names_of_metrics},
         **{"sample": sample, "budget": budget, "seed": seed, "timing": timing, "device": device and str(device)},
         **{"vary": vary, "controls": controls, "reported": reported, "figure": figure, "functions": functions},
         **{"out": out, "workers": workers, "engine": engine, "fetch": fetch, "cache": cache},
         **{"delete_outputs": delete_outputs, "keep_versions": keep_versions, "timeout": timeout},
-        "cost_size": cost_size,
+        **{"cost_size": cost_size, "align": align},
     }
     with opened_request(config, options | shared, entries) as request:
         return Bench(request).run()

@@ -1,4 +1,4 @@
-"""One method as the user asked for it, with its options. It may stand for several rows of a table."""
+"""One method or dataset as the user asked for it, with its options. It may stand for several rows or tables."""
 
 import os
 import re
@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias
 
 from oasis.benchmark import options
 from oasis.benchmark.methods.script_spec import ScriptSpec, is_script
-from oasis.benchmark.options import Kind, check_options, option
+from oasis.benchmark.options import Kind, check_options, kinds_of, option
 from oasis.core import vary
+from oasis.errors import UserError, suggest_word
 from oasis.routing import RoutingTable
 
 if TYPE_CHECKING:
@@ -112,6 +113,44 @@ class MethodEntry:
         setup = {name: SETUP[name].from_text(fill(value)) for name, value in self.setup.items()}
         changes = {name: fill(getattr(self, name)) for name in ("source", "dtype", "tile", "routing", "names")}
         return replace(self, **changes, setup={name: value for name, value in setup.items() if value is not None})
+
+
+@dataclass(frozen=True, kw_only=True)
+class DatasetEntry:
+    """A test set, or a folder of several, and its options.
+
+    Attributes:
+        path: Its folder, or a single clip.
+        title: Its name in tables. With one, plain clips in several subfolders are one dataset.
+        metrics: Replaces the metrics of the request.
+        inputs: Replaces its LQ inputs.
+        sets: The names of the datasets to take, if the folder has several.
+    """
+
+    path: Path = option(options.PATH)
+    title: str = option(options.TEXT, "")
+    metrics: tuple[str, ...] = option(options.METRICS, ())
+    inputs: str | None = option(options.INPUTS)
+    sets: tuple[str, ...] = option(options.NAMES, ())
+
+    def __post_init__(self) -> None:
+        if self.path is None:
+            raise UserError("a dataset needs a path")
+        check_options(self)
+
+    @classmethod
+    def all_of(cls, value: Any) -> tuple[Self, ...]:
+        """Return the entries of a path, of a mapping of options, or of a list of these."""
+        entries = []
+        for item in [value] if isinstance(value, str | os.PathLike | Mapping) else value:
+            given = item if isinstance(item, Mapping) else {"path": item}
+            if unknown := [key for key in given if key not in kinds_of(cls)]:
+                raise UserError(f"a dataset has no key {unknown[0]!r}{suggest_word(unknown[0], kinds_of(cls))}")
+            entries.append(item if isinstance(item, cls) else cls(**given))
+        return tuple(entries)
+
+
+DATASETS = Kind("a path, or a list of datasets", DatasetEntry.all_of)
 
 
 def split_routing(text: str) -> tuple[str, str | None]:

@@ -13,7 +13,10 @@ from oasis.benchmark.leaderboard import latex_table
 from oasis.core import vary
 from oasis.errors import UserError
 from oasis.routing import RoutingTable
+from oasis.score import custom_metrics, registry
 
+DEFAULT_METRICS = "default"
+"""Among the metrics, it stands for those of each dataset's protocol."""
 _SWITCHES = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 
 
@@ -131,6 +134,16 @@ def _names(value: Any) -> tuple[str, ...]:
     return tuple(filter(None, (name.strip() for text in _texts(value) for name in text.split(","))))
 
 
+def _metrics(value: Any) -> tuple[str, ...]:
+    """Check the names of metrics. Custom ones are left to `BenchRequest.resolved_metrics`, which runs their code."""
+    pieces = _names(value)
+    words = [word for piece in pieces if ":" not in piece for word in registry.split_words(piece)]
+    for word in words:
+        if word != DEFAULT_METRICS and (registry.is_metric(word) or not custom_metrics.is_custom(word)):
+            registry.parse_names(word)
+    return pieces
+
+
 def _routings(value: Any) -> tuple[RoutingTable | str, ...]:
     items = value if isinstance(value, list | tuple) else [value]
     return tuple(item if isinstance(item, RoutingTable) else os.fspath(_require(item, item)) for item in items)
@@ -150,6 +163,8 @@ TEXT = Kind("a string", lambda text: _require(text, isinstance(text, str)))
 TEXTS = Kind("a string or a list of strings", _texts)
 NAMES = Kind("a string or a list of strings", _names)
 """Texts, which commas may separate too."""
+INPUTS = Kind(NAMES.expected, lambda names: ",".join(_names(names)))
+METRICS = Kind(NAMES.expected, _metrics)
 PATH = Kind("a path", lambda path: Path(_require(path, path != "")))
 SWITCH = Kind("true or false", lambda on: bool(_require(on, on in (True, False))), lambda text: _SWITCHES[text.lower()])
 LISTS = Kind("a mapping of names to lists of values, such as {RATIO: [0.25, 0.5]}", _lists)

@@ -2,18 +2,20 @@
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis.benchmark import options
-from oasis.benchmark.entries import MethodEntry
-from oasis.benchmark.options import Kind, check_options, nested, option
+from oasis.benchmark.entries import DATASETS, DatasetEntry, MethodEntry
+from oasis.benchmark.leaderboard.columns import dataset_metrics, metrics_named
+from oasis.benchmark.options import DEFAULT_METRICS, Kind, check_options, nested, option
 from oasis.benchmark.presentation import Figures, Tables
 from oasis.core.runs.dist import Engine
 from oasis.core.vary import Lists, check_names
+from oasis.data.cards.dataset import DatasetCard
 from oasis.errors import UserError
 from oasis.profiling.record import COST_SIZE
 from oasis.routing import RoutingTable
@@ -22,8 +24,6 @@ from oasis.score.align import policy
 from oasis.score.custom_metrics import CustomMetric
 from oasis.score.devices import choose_device
 
-DEFAULT_METRICS = "default"
-"""Among the metrics, it stands for those of each dataset's protocol."""
 MAX_CONTROLS = 32
 MAX_COST_PIXELS = 10**9
 _UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
@@ -42,16 +42,6 @@ def _seconds(budget: str | float) -> float:
 
 
 DURATION = Kind("a positive time in s, m, h or d, such as 30m, or plain seconds", _seconds)
-
-
-def _metrics(value: Any) -> tuple[str, ...]:
-    """Check the names of metrics. Custom ones are left to `BenchRequest.resolved_metrics`, which runs their code."""
-    pieces = options.NAMES.convert(value)
-    words = [word for piece in pieces if ":" not in piece for word in registry.split_words(piece)]
-    for word in words:
-        if word != DEFAULT_METRICS and (registry.is_metric(word) or not custom_metrics.is_custom(word)):
-            registry.parse_names(word)
-    return pieces
 
 
 def _cost_size(value: Any) -> str:
@@ -83,9 +73,9 @@ def format_budget(seconds: float) -> str:
 
 
 class ResolvedMetrics(NamedTuple):
-    """A list of metrics in which custom ones have their `names` in tables, and the `functions` of those."""
+    """The `names` in each list of metrics, where custom ones have those of tables, and the `functions` of those."""
 
-    names: str
+    names: Mapping[tuple[str, ...], str]
     functions: tuple[CustomMetric, ...]
 
 
@@ -96,12 +86,12 @@ class BenchRequest:
     Attributes:
         name: Makes the labels of its tables unique.
         workdir: The folder in which commands and the user's code run.
-        data: A folder of test sets or plain clips, or None for the built-in clips.
-        sets: See `find_datasets`.
-        inputs: See `find_datasets`.
+        datasets: The test sets, or folders of them. Without any, the built-in clips are used.
+        sets: The names of the datasets to keep; by default all.
+        inputs: The LQ inputs of the datasets that name none of their own; see `find_datasets`.
         clips: The number of clips per dataset, or None for all.
         limit: The number of frames per clip, or None for all.
-        metrics: Replaces the standard metrics of each dataset. It may name custom metrics, as in `oasis score`.
+        metrics: Replaces the standard metrics of each dataset that has none of its own. It may name custom ones.
         align: As in `oasis score`.
         sample: The most frames per clip that are scored, or None for no limit.
         budget: The seconds after which the run ends, or None for no limit.
@@ -136,12 +126,12 @@ class BenchRequest:
 
     name: str = option(options.matching("[A-Za-z0-9-]*", "a word of letters, digits and hyphens"), "")
     workdir: Path = option(options.PATH, Path())
-    data: Path | None = option(options.PATH)
+    datasets: tuple[DatasetEntry, ...] = option(DATASETS, ())
     sets: tuple[str, ...] = option(options.NAMES, ())
-    inputs: str | None = option(Kind(options.NAMES.expected, lambda names: ",".join(options.NAMES.convert(names))))
+    inputs: str | None = option(options.INPUTS)
     clips: int | None = option(options.integer(1))
     limit: int | None = option(options.integer(2))
-    metrics: tuple[str, ...] = option(Kind(options.NAMES.expected, _metrics), ())
+    metrics: tuple[str, ...] = option(options.METRICS, ())
     align: str = option(Kind("a string", _policy), "")
     sample: int | None = option(options.integer(1))
     budget: float | None = option(DURATION)
@@ -205,14 +195,22 @@ class BenchRequest:
     @cached_property
     def resolved_metrics(self) -> ResolvedMetrics:
         """The requested metrics. Custom ones are loaded when this is first read."""
-        names, loaded = custom_metrics.resolve(",".join(self.metrics))
+        lists = dict.fromkeys([self.metrics, *(entry.metrics for entry in self.datasets)])
+        resolved = {metrics: custom_metrics.resolve(",".join(metrics)) for metrics in lists}
+        loaded = [function for _, functions in resolved.values() for function in functions]
+        names = {metrics: text for metrics, (text, _) in resolved.items()}
         return ResolvedMetrics(names, custom_metrics.unique([*self.functions, *loaded]))
 
-    def metrics_with(self, defaults: Sequence[str]) -> tuple[str, ...]:
-        """Return the requested metrics for a dataset whose protocol has these `defaults`."""
-        words = registry.split_words(self.resolved_metrics.names) or [DEFAULT_METRICS]
-        groups = (defaults if word == DEFAULT_METRICS else registry.parse_names(word) for word in words)
+    def metrics_on(self, card: DatasetCard, own: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the full names of the metrics for a dataset, whose item of `datasets` may have its `own`."""
+        words = registry.split_words(self.resolved_metrics.names[own or self.metrics]) or [DEFAULT_METRICS]
+        groups = (dataset_metrics(card) if word == DEFAULT_METRICS else metrics_named(word, card) for word in words)
         return tuple(dict.fromkeys(name for group in groups for name in group))
+
+    @property
+    def metric_words(self) -> list[str]:
+        """All that it names as metrics, for any dataset."""
+        return [*self.metrics, *(word for entry in self.datasets for word in entry.metrics)]
 
     @property
     def allowed(self) -> policy.Policy:
@@ -232,5 +230,5 @@ class BenchRequest:
     @property
     def studies_heads(self) -> bool:
         """Whether OASIS's head routing is also evaluated: if asked for, or by default on the built-in clips."""
-        is_default = not (self.methods or self.sets or self.data)
+        is_default = not (self.methods or self.sets or self.datasets)
         return (self.study_heads or is_default) and not self.asks_for_estimates

@@ -19,12 +19,13 @@ from pathlib import Path
 
 from oasis.benchmark.costs.jobs import CostJobs
 from oasis.benchmark.datasets import pair_checks
-from oasis.benchmark.datasets.discovery import Dataset, find_datasets, unused_folders
+from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.execution import jobs
 from oasis.benchmark.execution.cluster import check_cluster
 from oasis.benchmark.execution.code_check import CodeCheck
 from oasis.benchmark.execution.sampling import Sampling
+from oasis.benchmark.experiment.datasets import listed_datasets
 from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.experiment.storing import StoredExperiment
 from oasis.benchmark.folder_checks import check_folders, using_folders
@@ -62,7 +63,6 @@ from oasis.core.runs.formatting import format_duration
 from oasis.core.runs.placement import Resources
 from oasis.core.runs.store import log_cached
 from oasis.core.runs.timing.machine import describe_processor
-from oasis.data.clips import summarise_names
 from oasis.errors import UserError
 from oasis.score.align.policy import Matrix
 
@@ -126,13 +126,15 @@ class Bench:
         with step("loading the methods"):
             self.variants = choose_methods(request, self.heads, self.store)
             with step("looking for datasets"):
-                self.datasets, self.remarks = _choose_datasets(request, [self.out, self.work, *self._method_folders()])
+                listed, found = listed_datasets(request, [self.out, self.work, *self._method_folders()])
+            self.datasets, self.remarks = _with_metrics(found, request)
             self.remarks += [remark for method in self.methods for remark in method.prepare(self.datasets)]
             self.prepared_datasets = [  # their files are generated when a job needs them
                 PreparedDataset(dataset, request.limit, self.work, _matrices(dataset, request), generates=False)
                 for dataset in self.datasets
             ]
-            self.experiment = StoredExperiment.of(with_added_methods_shown(asked, self.variants.values()))
+            shown = with_added_methods_shown(asked, self.variants.values())
+            self.experiment = StoredExperiment.of(replace(shown, datasets=listed))
             outline = run_record.outline(self.experiment.request, self.variants, self.prepared_datasets)
             self.selection = checked_selection(self.experiment.request, outline, self.out, request.reported)
 
@@ -522,27 +524,16 @@ def _heads_folder(model: str, work: Path) -> Path:
     return work / "heads" / (files.sha256(config)[:16] if config.is_file() else Path(model).name)
 
 
-def _choose_datasets(request: BenchRequest, ignored: Sequence[Path]) -> tuple[list[Dataset], list[str]]:
-    """Return the datasets that can be scored, and a sentence on everything in the data folder that is skipped."""
-    found = find_datasets(
-        request.data and files.existing_path(request.data),
-        names=request.sets,
-        inputs=request.inputs,
-        count=request.clips,
-        ignored=ignored,
-    )
+def _with_metrics(found: Sequence[Dataset], request: BenchRequest) -> tuple[list[Dataset], list[str]]:
+    """Return the datasets that can be scored, and a sentence on the others."""
     datasets = [dataset for dataset in found if metrics_for(dataset, request)]
-    remarks = []
-    if skipped := ", ".join(dataset.card.title for dataset in found if not metrics_for(dataset, request)):
-        reason = f"--metrics {','.join(request.metrics)} needs ground truth. Add a no-reference metric such as niqe."
-        if not datasets:
-            raise UserError(f"{skipped} cannot be scored: {reason}")
-        remarks.append(f"Skipping {skipped}: {reason}")
-    is_subset = request.sets or request.clips
-    if request.data and not is_subset and (unused := unused_folders(request.data, found, ignored)):
-        names = summarise_names(unused)
-        remarks.append(f"Not recognised as a dataset, so skipped: {names}. Pass one as --data to use it.")
-    return datasets, remarks
+    if not (skipped := [dataset for dataset in found if not metrics_for(dataset, request)]):
+        return datasets, []
+    titles, metrics = ", ".join(one.card.title for one in skipped), ",".join(skipped[0].metrics or request.metrics)
+    reason = f"--metrics {metrics} needs ground truth. Add a no-reference metric such as niqe."
+    if not datasets:
+        raise UserError(f"{titles} cannot be scored: {reason}")
+    return datasets, [f"Skipping {titles}: {reason}"]
 
 
 def _matrices(dataset: Dataset, request: BenchRequest) -> Matrix:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from oasis.benchmark.request import BenchRequest
 
 _AS_GIVEN = (
-    *("data", "sets", "inputs", "clips", "limit", "metrics", "align", "sample", "budget", "seed", "device"),
+    *("sets", "inputs", "clips", "limit", "metrics", "align", "sample", "budget", "seed", "device"),
     *("controls", "reported", "figure", "out", "work", "workers", "engine", "fetch", "delete_outputs", "keep_versions"),
     *("timeout", "cost_size"),
 )
@@ -57,8 +57,8 @@ def add(commands: Commands) -> None:
     parser.add_usage(f"""
         --config FILE      run an experiment, such as the OUT/experiment.yaml of an earlier run; other options override
                            it, and --method adds a method, or replaces the one of its name
-        --data FOLDER      folder of test sets as they are distributed, of GT/LQ (or HR/LR) pairs, or of GT clips,
-                           whose low-quality input is then generated (default: four built-in clips)
+        --data FOLDER...   folder of test sets as they are distributed, of GT/LQ (or HR/LR) pairs, or of GT clips,
+                           whose low-quality input is then generated; repeatable (default: four built-in clips)
         --methods NAMES    comma-separated built-in methods: oasis (dense and routed), published networks, model
                            folders (default, without --method: oasis, bicubic, and the networks that were fetched)
         --out OUT          folder for the tables, the HTML report and the per-clip scores (default: runs/bench, or the
@@ -75,7 +75,7 @@ def add(commands: Commands) -> None:
                            command to go on
         --seed INT         seed of the sample and of the controls (default: 0)
         [subsets]
-        --sets NAMES       only these test sets of the folder, such as reds4,udm10
+        --sets NAMES       only these test sets, such as reds4,udm10
         --clips N          only the first N clips of each test set
         --limit N           only the first N frames of each clip; the table says so
         [ablations, which go to OUT/ablation.tex]
@@ -184,7 +184,7 @@ def _run(request: "BenchRequest", started: float, *, is_dry: bool) -> int:
     print(answer := "\n".join([f"\n{result}\n", *map(str, paths)]))
     if result.complete and bench.has_only_read_files:
         repetition.store(answer)
-    if not (request.data or request.sets or request.sample):
+    if not (request.datasets or request.sets or request.sample):
         print(
             "This run used the built-in clips. For REDS4, VideoLQ, UDM10 or your own clips, run: oasis bench --data "
             "FOLDER"
@@ -195,7 +195,8 @@ def _run(request: "BenchRequest", started: float, *, is_dry: bool) -> int:
 def _announce(request: "BenchRequest") -> None:
     """Print the first line before torch is imported, which takes seconds, and much longer from a network drive."""
     if "torch" not in sys.modules:
-        logger.info(f"planning the benchmark on {request.data or 'the default clips'}; the results go to {request.out}")
+        data = ", ".join(str(entry.path) for entry in request.datasets) or "the default clips"
+        logger.info(f"planning the benchmark on {data}; the results go to {request.out}")
         with step("loading PyTorch"):
             importlib.import_module("oasis.benchmark.runner")
 
@@ -213,6 +214,7 @@ def _options_and_methods(args: argparse.Namespace) -> "tuple[dict[str, Any], lis
     is_oasis = args.model is None or _is_oasis(args.model)
     options = {
         "methods": [MethodEntry(source=name) for name in names],
+        "datasets": args.data or None,
         "study_heads": "oasis" in names if names else None,
         "model": args.model if is_oasis else None,
         "vary": vary.parse_lists(args.vary) or None,

@@ -1,5 +1,5 @@
 # The leaderboard's table of the built-in clips, with all its times and the study of random routings.
-version: 1
+version: 2
 study_heads: true
 methods:
   - oasis

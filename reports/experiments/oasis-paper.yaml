@@ -1,6 +1,6 @@
 # The main table of the OASIS paper (arXiv 2509.23980), to which --method adds your column.
 # Pass DOVE's downloads of UDM10, SPMCS, YouHQ40, RealVSR and MVSR4x as --data, or some of them.
-version: 1
+version: 2
 inputs: dove
 metrics:
   - psnr@pyiqa

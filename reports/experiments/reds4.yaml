@@ -1,5 +1,5 @@
 # The leaderboard's tables of REDS4. Pass the clip as --data.
-version: 1
+version: 2
 sets: [reds4]
 inputs: real,bi
 align: matrix:output=601,reference=601  # the copy of clip 011 has no colour tag

@@ -1,5 +1,5 @@
 # The leaderboard's table of Vid4. Pass the dataset as --data.
-version: 1
+version: 2
 sets: [vid4]
 inputs: bi
 metrics: [psnr@y, ssim@y, lpips@alex, dists-every10, ewarp_excess@dis-full-occ-x1000, sharpness]

@@ -1,5 +1,5 @@
 # The leaderboard's estimates for VideoLQ. Pass the clips as --data.
-version: 1
+version: 2
 sets: [videolq]
 sample: 2
 timing: false

@@ -216,8 +216,8 @@ def test_own_pairs_are_recognised_by_names_and_sizes(gt_folder: str, lq: str, ot
 
 def test_clips_whose_names_only_resemble_roles_stay_ground_truth() -> None:
     lay_out(Path("data"), ["target", "motion_blur", "more/original/c"], "{clip}")
-    (result,) = datasets.find_datasets(Path("data"))
-    assert (len(result.gt_paths), result.inputs) == (3, {})
+    found = datasets.find_datasets(Path("data"))
+    assert [(list(one.gt_paths), one.inputs) for one in found] == [(["c"], {}), (["motion_blur", "target"], {})]
 
 
 def test_folders_that_are_not_a_pair_are_rejected() -> None:

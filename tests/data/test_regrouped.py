@@ -69,8 +69,8 @@ def test_a_regrouped_dataset_is_found_with_its_input_by_every_command(
     data = tmp_path / "data"
     gt, lq = unpack(data, gt_pattern, name, clips, 4), unpack(data, lq_pattern, name, clips, 1)
     unpack(data, "another/lq/{}", "another", clips, 1)
-    (dataset,) = find_datasets(data)
-    assert (dataset.name, dataset.gt_paths, dataset.inputs) == (name, gt, lq)
+    dataset, another = find_datasets(data)
+    assert (dataset.name, dataset.gt_paths, dataset.inputs, another.name) == (name, gt, lq, "another")
     unpack(tmp_path, "outputs/{}", name, clips, 4)
     jobs = plan(ScoreRequest(outputs=tmp_path / "outputs", dataset=name, gt=data)).jobs
     assert {job.clip: job.reference for job in jobs if job.reference} == gt

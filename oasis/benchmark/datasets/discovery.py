@@ -2,7 +2,8 @@
 
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import warnings
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -12,8 +13,10 @@ from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.leaderboard.datasets import canonical_name, card_of
 from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.core import runs
+from oasis.core.files.manifest import is_owned
 from oasis.core.pages.html import file_name
-from oasis.data import builtin, cards, clips, dataset_discovery, layout, pairs
+from oasis.core.runs.formatting import list_names
+from oasis.data import builtin, cards, clips, dataset_discovery, fingerprints, layout, pairs
 from oasis.data.cards.dataset import DatasetCard
 from oasis.data.dataset_discovery import DatasetCopy
 from oasis.data.degrade.recipes import SCALE
@@ -26,6 +29,12 @@ from oasis.score.output_matching import has_lost_detail
 BUILTIN = "builtin-test"
 DEFAULT_RECIPE = "bi"
 """The recipe for the LQ input of plain clips: MATLAB's bicubic, as in REDS."""
+OWN_RECIPES = {"bi": DEFAULT_RECIPE, "bd": "bd", "real": "realbasicvsr"}
+"""The inputs that can be generated for the user's own ground truth."""
+MAX_SUBSETS = 16
+"""A folder with more subfolders of plain clips is one dataset, as Vimeo-90K is."""
+MAX_NEIGHBOUR_CLIPS = 100
+"""A folder with more clips that lies next to a recognised dataset is taken for training data."""
 
 
 class InputSize(NamedTuple):
@@ -43,12 +52,14 @@ class Dataset:
 
     Attributes:
         card: The card of the dataset with this input, such as vid4-bi.
-        title: For the user's own clips, the name of their folder, unless a published dataset has that name.
+        title: The title that the user chose. For their own clips, it is otherwise the name of their folder.
         clips: The names of the clips to benchmark.
         gt_paths: Ground-truth files by clip. The built-in clips have no files.
         inputs: LQ files by clip; empty if `recipe` generates them.
         recipe: The degradation that generates missing inputs.
         folder: Where the dataset was found.
+        lq_label: For the user's own clips, the name of the folder of `inputs`.
+        metrics: The metrics that were asked for on this dataset alone.
         description: A phrase for the log: where the dataset is, and how it will be used.
         remark: A sentence for the caption of its table.
         different: Clips that do not match their fingerprint on the card.
@@ -61,6 +72,8 @@ class Dataset:
     inputs: Mapping[str, Path]
     recipe: str = ""
     folder: Path | None = None
+    lq_label: str = ""
+    metrics: tuple[str, ...] = ()
     description: str = ""
     remark: str = ""
     different: tuple[str, ...] = ()
@@ -139,61 +152,65 @@ def plain_name(name: str) -> str:
 def find_datasets(
     data: Path | None,
     *,
-    names: Sequence[str] | None = None,
+    names: Sequence[str] = (),
     inputs: str | None = None,
-    count: int | None = None,
-    ignored: Collection[Path] = (),
+    ignored: Sequence[Path] = (),
+    is_one: bool = False,
 ) -> list[Dataset]:
-    """Find the datasets to benchmark.
+    """Find the datasets in a folder. A warning names the clips that belong to none.
 
     Args:
         data: A folder with published datasets, with GT/LQ pairs or with plain clips; None for the built-in clips, or
             for `names` that `oasis fetch` has downloaded.
-        names: The datasets to keep; by default all.
+        names: The datasets that are wanted, such as vid4-bd. Others may be left out.
         inputs: Comma-separated names of LQ inputs, "all", or None for one input of each dataset.
-        count: How many clips of each dataset to use; by default all.
         ignored: Folders that hold results, not datasets.
+        is_one: Whether plain clips in several subfolders are one dataset.
 
     Returns:
-        The published datasets in the folder or, if there are none, the user's own.
+        The published datasets, and then the user's own.
 
     Raises:
         FileNotFoundError: If `data` does not exist.
-        UserError: If it holds no clips, or not the requested dataset or input.
+        UserError: If it holds no clips, or not the requested input.
     """
-    if data is None and any(
-        (layout.fetched_folder() / name.lower().partition("-")[0]).is_dir() for name in names or ()
-    ):
+    if data is None and any((layout.fetched_folder() / name.lower().partition("-")[0]).is_dir() for name in names):
         data = layout.fetched_folder()
-    datasets = [_builtin_dataset()] if data is None else _datasets_in(data, inputs, names or (), list(ignored))
-    _check_requested_names(names or (), datasets, data)
-    selected = set(map(plain_name, names or ()))
-    return [_first_clips(dataset, count) for dataset in datasets if not selected or selected & dataset.spellings]
+    if data is None:
+        return [_builtin_dataset()]
+    copies = _published_copies(data, ignored)
+    if not copies:
+        return _own_datasets(data, inputs, ignored, is_one=is_one)
+    published = _published_datasets(data, copies, inputs, names)
+    if names and all(any(plain_name(name) in one.spellings for one in published) for name in names):
+        return published
+    versions = [version for copy in copies for version in (copy.gt, *copy.inputs.values())]
+    return published + _Neighbours(data, inputs, ignored, [copy.folder for copy in copies], versions).datasets()
 
 
-def unused_folders(data: Path, datasets: Sequence[Dataset], ignored: Collection[Path]) -> list[Path]:
-    """Return the folders directly in `data` that belong to none of these datasets and are not `ignored`."""
-    if not data.is_dir() or any(dataset.folder == data and dataset.card.task == "own" for dataset in datasets):
-        return []
-    used = [*ignored, *(path for dataset in datasets for path in dataset.paths)]
-    taken = {parent for path in used for parent in (path.absolute(), *path.absolute().parents)}
-    others = (entry for entry in visible_entries(data) if entry.is_dir() and entry.absolute() not in taken)
-    return [entry for entry in others if not pairs.role_of_name(entry.name)]
+def titled(dataset: Dataset, title: str) -> Dataset:
+    """Return a dataset under a title. The user's own is named after it, unless a published one has that name."""
+    if dataset.card.task != "own":
+        return replace(dataset, title=title)
+    name = file_name(title).replace("+", "-")
+    if card_of(canonical_name(name)):
+        name = title = f"own-{name}"
+    aliases = (*dataset.card.aliases, *[dataset.name] * (not card_of(canonical_name(dataset.name))))
+    return replace(dataset, title=title, card=replace(dataset.card, name=name, title=title, aliases=aliases))
 
 
-def _check_requested_names(names: Sequence[str], datasets: Sequence[Dataset], data: Path | None) -> None:
-    for name in names:
-        if not any(plain_name(name) in dataset.spellings for dataset in datasets):
-            available = ", ".join(dataset.name for dataset in datasets)
-            where = f"in {data}" if data else "without --data"
-            raise UserError(f"--sets names {name!r}, which was not found. Available {where}: {available}")
+def with_generated_input(dataset: Dataset, name: str) -> Dataset:
+    """Return the user's own ground truth with one of `OWN_RECIPES` as its input."""
+    description = f"in {dataset.folder}, used as ground truth; the input {name} will be generated"
+    return replace(dataset, inputs={}, lq_label="", recipe=OWN_RECIPES[name], description=description)
 
 
 def _builtin_dataset() -> Dataset:
     return Dataset(card=cards.load(BUILTIN), clips=tuple(builtin.builtin_clip_names("test")), gt_paths={}, inputs={})
 
 
-def _first_clips(dataset: Dataset, count: int | None) -> Dataset:
+def first_clips(dataset: Dataset, count: int | None) -> Dataset:
+    """Return a dataset with at most `count` clips."""
     names = dataset.clips[:count]
     gt_paths, inputs = (
         {clip: paths[clip] for clip in names if clip in paths} for paths in (dataset.gt_paths, dataset.inputs)
@@ -201,12 +218,17 @@ def _first_clips(dataset: Dataset, count: int | None) -> Dataset:
     return replace(dataset, clips=names, gt_paths=gt_paths, inputs=inputs)
 
 
-def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequence[Path]) -> list[Dataset]:
+def _published_copies(data: Path, ignored: Sequence[Path]) -> list[DatasetCopy]:
     try:
-        published = dataset_discovery.find_copies(data, ignored)
+        return dataset_discovery.find_copies(data, ignored)
     except FileNotFoundError:
-        return _own_datasets(data, inputs, ignored)
-    choices = [_published_dataset(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)]
+        return []
+
+
+def _published_datasets(
+    data: Path, copies: Sequence[DatasetCopy], inputs: str | None, names: Sequence[str]
+) -> list[Dataset]:
+    choices = [_published_dataset(copy, name) for copy in copies for name in _selected_inputs(copy, inputs, names)]
     by_name: dict[str, Dataset] = {}
     for dataset in choices:  # a downloaded input takes precedence over one that would be made
         if dataset.name not in by_name or (dataset.inputs and not by_name[dataset.name].inputs):
@@ -216,20 +238,113 @@ def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: 
             f"--inputs is {inputs!r}, but no dataset in {data} has such an input. `oasis datasets show NAME` lists the "
             "inputs of a dataset."
         )
+    used = {dataset.folder for dataset in choices}
+    if not names and (lacking := [copy.folder for copy in copies if copy.folder not in used]):
+        _warn_skipped(lacking, f"they have no input {inputs!r}")
     return list(by_name.values())
 
 
-def _own_datasets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> list[Dataset]:
-    """Return the datasets of a folder without published ones. Unless one has LQ input, loose clips form another."""
+def _warn_skipped(paths: Sequence[Path], reason: str) -> None:
+    listed = list_names(list(map(str, paths)), 6)
+    warnings.warn(
+        f"skipped the clips in {listed}, because {reason}; to use them, pass their folder as another --data",
+        stacklevel=2,
+    )
+
+
+@dataclass
+class _Neighbours:
+    """The rest of a folder that has recognised datasets, whose `folders` hold the clips of these `versions`."""
+
+    data: Path
+    inputs: str | None
+    ignored: Sequence[Path]
+    folders: Sequence[Path]
+    versions: Sequence[Mapping[str, Path]]
+
+    def datasets(self) -> list[Dataset]:
+        """Return the datasets there. What cannot be one gets a warning, because it may be anything."""
+        used = {path for version in self.versions for path in version.values()}
+        spare = list(self._spare(self.data, used, {parent for path in used for parent in path.parents}))
+        outside = [entry for entry in spare if not dataset_discovery.is_inside(entry, self.folders)]
+        if inside := [entry for entry in spare if entry not in outside and not pairs.role_of_name(entry.name)]:
+            _warn_skipped(inside, "they lie within a dataset and are no part of it")
+        loose = [entry for entry in outside if clips.is_clip(entry)]
+        found = [dataset for entry in outside if entry not in loose for dataset in self._datasets_in(entry)]
+        for folder in dict.fromkeys(entry.parent for entry in loose):
+            paths = {clips.clip_name(entry): entry for entry in loose if entry.parent == folder}
+            found.append(_custom_dataset(self.data, folder, paths, {}))
+        return list(filter(self._is_test_set, found))
+
+    def _spare(self, folder: Path, used: set[Path], above: set[Path]) -> Iterator[Path]:
+        """Yield the outermost entries that hold clips, but none that is `used`."""
+        for entry in visible_entries(folder):
+            if entry in above:
+                yield from self._spare(entry, used, above)
+            elif entry not in used and not dataset_discovery.is_inside(entry, self.ignored) and _has_clips(entry):
+                yield entry
+
+    def _datasets_in(self, folder: Path) -> list[Dataset]:
+        try:
+            found = _own_datasets(folder, self.inputs, self.ignored)
+        except (ValueError, OSError) as error:
+            _warn_skipped([folder], f"they cannot be used ({error})")
+            return []
+        return [titled(one, _label(self.data, folder if len(found) == 1 else one.folder or folder)) for one in found]
+
+    def _is_test_set(self, dataset: Dataset) -> bool:
+        name, first = next(iter((dataset.gt_paths or dataset.inputs).items()))
+        namesakes = (version[name] for version in self.versions if name in version)
+        if len(dataset.clips) > MAX_NEIGHBOUR_CLIPS:
+            reason = f"{len(dataset.clips)} clips suggest training data"
+        elif any(fingerprints.show_same_scene(first, other) for other in namesakes):
+            reason = "they are another version of a dataset's clips"
+        elif not dataset.inputs and pairs.role_of_name(first.parent.name) == "lq":
+            reason = "they are named as inputs, and their ground truth was not found"
+        elif clips.holds_unrelated_images(first):
+            reason = "their images are no frames of a video"
+        else:
+            return True
+        _warn_skipped([dataset.folder or self.data], reason)
+        return False
+
+
+def _has_clips(entry: Path) -> bool:
+    """Return whether an entry is a clip or holds one. The folder of a run holds only outputs and figures."""
+    below = (Path(root, name) for root, folders, names in os.walk(entry) for name in (*names, *folders))
+    return clips.is_clip(entry) or (not is_owned(entry, "bench") and any(map(clips.is_clip, below)))
+
+
+def _own_datasets(data: Path, inputs: str | None, ignored: Sequence[Path], *, is_one: bool = False) -> list[Dataset]:
+    """Return the datasets of a folder without published ones."""
     custom = list(_custom_datasets(data, inputs, ignored))
-    if any(dataset.inputs or dataset.folder == data for dataset in custom):
-        return custom
-    every_clip, folders = _clips_in(data, ignored), [one.folder for one in custom if one.folder]
-    rest = {name: path for name, path in every_clip.items() if not dataset_discovery.is_inside(path, folders)}
-    is_labelled = any(path.parent.name.lower() in ("gt", "hr") for one in custom for path in one.paths)
-    if len(custom) < 2 and not (rest and is_labelled):  # one dataset, with the name of `data`
-        custom, rest = [], every_clip
-    return [*custom, _custom_dataset(data, data, rest, {})] if rest else custom
+    is_certain = any(one.inputs or one.folder == data or _is_labelled(one) for one in custom)
+    if not is_certain and len(custom) < 2:
+        return _plain_datasets(data, data, ignored, is_one=is_one)
+    versions = [version for one in custom for version in (one.gt_paths, one.inputs)]
+    found = custom + _Neighbours(data, inputs, ignored, [one.folder or data for one in custom], versions).datasets()
+    return [titled(found[0], _label(data, data))] if len(found) == 1 and not found[0].inputs else found
+
+
+def _is_labelled(dataset: Dataset) -> bool:
+    return any(path.parent.name.lower() in ("gt", "hr") for path in dataset.paths)
+
+
+def _plain_datasets(data: Path, folder: Path, ignored: Sequence[Path], *, is_one: bool = False) -> list[Dataset]:
+    """Return a dataset for each folder that holds clips, which are its ground truth."""
+    paths = _nested_clips(folder, ignored)
+    subsets = dict.fromkeys(name.partition("/")[0] for name in paths if "/" in name)
+    if len(subsets) > MAX_SUBSETS and not is_one:
+        warnings.warn(
+            f"the {len(subsets)} subfolders of {folder} get one mean; to keep them apart, pass each as --data",
+            stacklevel=2,
+        )
+    if is_one or not 0 < len(subsets) <= MAX_SUBSETS:
+        return [_custom_dataset(data, folder, _flat(folder, paths), {})]
+    top = Path(os.path.commonpath(list(paths.values())))
+    loose = {name: path for name, path in paths.items() if "/" not in name}
+    found = [dataset for name in subsets for dataset in _plain_datasets(data, top / name, ignored)]
+    return [*found, _custom_dataset(data, top, loose, {})] if loose else found
 
 
 def _selected_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]) -> list[str]:
@@ -353,7 +468,8 @@ def _dataset_of_versions(data: Path, found: _Found) -> Dataset:
         raise UserError(f"{folder}: the clip {unpaired[0]} is in only one of {labels}. Add it to the other.")
     dataset = _custom_dataset(data, folder, gt_paths, lq)
     used = (f"{role} in {version.label}" for role, version in zip(("GT", "LQ"), roles, strict=True) if version)
-    return replace(dataset, description=f"{dataset.description} ({', '.join(used)})")
+    description = f"{dataset.description} ({', '.join(used)})"
+    return replace(dataset, description=description, lq_label=found.lq.label if found.lq else "")
 
 
 def _roles_in(
@@ -379,19 +495,19 @@ def _roles_in(
 
 
 def _clips_of(folder: Path, version: Version) -> dict[str, Path]:
-    return _clips_in(folder / version.label, ()) if version.pattern.endswith("/{clip}") else version.clips
+    group = folder / version.label
+    return _flat(group, _nested_clips(group, ())) if version.pattern.endswith("/{clip}") else version.clips
+
+
+def _label(data: Path, folder: Path) -> str:
+    return "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
 
 
 def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inputs: Mapping[str, Path]) -> Dataset:
-    label = "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
-    name = file_name(label).replace("+", "-")
-    if card_of(canonical_name(name)):
-        name = label = f"own-{name}"
     names = tuple(gt_paths or inputs)
     how = "with their LQ input" if inputs else "used as ground truth; bicubic LQ input will be generated"
-    return Dataset(
-        card=layout.card_of_clip_names(name, names, has_gt=bool(gt_paths)),
-        title=label,
+    dataset = Dataset(
+        card=layout.card_of_clip_names(clips.clip_name(folder), names, has_gt=bool(gt_paths)),
         clips=names,
         gt_paths=gt_paths,
         inputs=inputs,
@@ -399,11 +515,15 @@ def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inpu
         folder=folder,
         description=f"in {folder}, {how}",
     )
+    return titled(dataset, _label(data, folder))
 
 
-def _clips_in(folder: Path, ignored: Sequence[Path]) -> dict[str, Path]:
-    """Return the clips below a folder, under names that are valid file names."""
-    paths = clips.find_clips(folder, is_oasis_output=lambda path: dataset_discovery.is_inside(path, ignored))
+def _nested_clips(folder: Path, ignored: Sequence[Path]) -> dict[str, Path]:
+    return clips.find_clips(folder, is_oasis_output=lambda path: dataset_discovery.is_inside(path, ignored))
+
+
+def _flat(folder: Path, paths: Mapping[str, Path]) -> dict[str, Path]:
+    """Return the clips below a folder under names that are valid file names."""
     flat = {name.replace("/", "-"): path for name, path in paths.items()}
     if len(flat) < len(paths):
         raise UserError(f"{folder}: the names of two clips differ only in '/' and '-'. Rename one of them.")

@@ -8,7 +8,8 @@ from typing import Any, get_args
 
 import yaml
 
-from oasis.benchmark.entries import SETUP, MethodEntry, SourceKind
+from oasis.benchmark.entries import SETUP, DatasetEntry, MethodEntry, SourceKind
+from oasis.benchmark.experiment import legacy_file
 from oasis.benchmark.options import Kind, given_options, kinds_of
 from oasis.benchmark.request import BenchRequest
 from oasis.core import files
@@ -16,7 +17,7 @@ from oasis.core.files import records
 from oasis.errors import UserError, suggest_word
 
 NAME = "experiment.yaml"
-VERSION = 1
+VERSION = 2
 _SOURCES = get_args(SourceKind)
 _HEADING = "# Paths are relative to this file. Run it with `oasis bench --config`, and draw it with `oasis report`.\n"
 _Pairs = dict[str, tuple[yaml.Node, yaml.Node]]
@@ -54,13 +55,16 @@ class _Reader:
         with self._at(versions[0] if versions else root):
             if not versions:
                 raise UserError(f"the version is missing; add the line `version: {VERSION}`")
-            if versions[0].value != str(VERSION):
+            if versions[0].value == "1":
+                legacy_file.upgrade(root)
+            elif versions[0].value != str(VERSION):
                 raise UserError(f"version is {_plain(versions[0])!r}, but this OASIS reads {VERSION}; update OASIS")
         kinds = kinds_of(BenchRequest)
         pairs = self._pairs(root, "the file", ["version", *kinds])
         del pairs["version"]
         methods = self._methods(pairs.pop("methods")[1]) if "methods" in pairs else []
-        return BenchRequest(methods=tuple(methods), **self._values(pairs, kinds))
+        datasets = self._datasets(pairs.pop("datasets")[1]) if "datasets" in pairs else []
+        return BenchRequest(methods=tuple(methods), datasets=tuple(datasets), **self._values(pairs, kinds))
 
     def _pairs(self, node: yaml.Node, name: str, keys: Collection[str]) -> _Pairs:
         """Return the entries of a mapping."""
@@ -87,6 +91,15 @@ class _Reader:
                 with self._at(key):
                     values[name] = kinds[name].checked(name, kinds[name].from_text(_plain(node)))
         return values
+
+    def _datasets(self, node: yaml.Node) -> list[DatasetEntry]:
+        kinds, entries = kinds_of(DatasetEntry), []
+        for item in node.value if isinstance(node, yaml.SequenceNode) else [node]:
+            is_path = isinstance(item, yaml.ScalarNode)
+            values = {"path": item.value} if is_path else self._values(self._pairs(item, "a dataset", kinds), kinds)
+            with self._at(item):
+                entries.append(DatasetEntry(**values))
+        return entries
 
     def _methods(self, node: yaml.Node) -> list[MethodEntry]:
         with self._at(node):
@@ -138,6 +151,8 @@ def as_yaml(value: Any) -> Any:
         is_single = len(value.routing) == 1
         routing = {"routing": value.routing[0]} if is_single else {}
         return as_yaml({**title, value.kind or "model": value.source, **given, **routing})
+    if isinstance(value, DatasetEntry) and value == DatasetEntry(path=value.path):
+        return str(value.path)
     if is_dataclass(value):
         return as_yaml(given_options(value))
     if isinstance(value, Mapping):

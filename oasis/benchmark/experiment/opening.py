@@ -73,6 +73,8 @@ def _overridden(
     is_elsewhere = not given.out.exists() or not given.out.samefile(folder)
     if is_elsewhere and (given.methods or not names.isdisjoint(options.kinds_of(BenchRequest))):
         stored = replace(stored, name="")  # it has become another experiment
+    overridden = {name: getattr(BenchRequest(), name) for name in names & {"metrics", "inputs"}}
+    stored = replace(stored, datasets=tuple(replace(entry, **overridden) for entry in stored.datasets))
     to_workdir = paths.between(folder, workdir)
     stored = paths.moved(stored, lambda text: _expanded(to_workdir(text)))
     if not workdir.samefile(os.curdir):

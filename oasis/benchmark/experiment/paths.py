@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from oasis.benchmark.entries import DENSE, MethodEntry, split_routing
+from oasis.benchmark.entries import DENSE, DatasetEntry, MethodEntry, split_routing
 from oasis.benchmark.methods.script_spec import RECIPES
 from oasis.benchmark.request import BenchRequest
 from oasis.core import vary
@@ -34,15 +34,20 @@ def between(source: Path, target: Path) -> Move:
 
 def moved(request: BenchRequest, move: Move) -> BenchRequest:
     """Return a request with all its paths moved. Commands are left as they are, because they run in `workdir`."""
-    paths = {name: move(str(path)) for name in ("data", "reported") if (path := getattr(request, name))}
     return replace(
         request,
-        **paths,  # type: ignore[arg-type]
+        datasets=tuple(_moved_dataset(entry, move) for entry in request.datasets),
+        reported=request.reported and Path(move(str(request.reported))),
         model=_moved_model(request.model, move),
         metrics=tuple(_moved_code(name, move) for name in request.metrics),
         routing=tuple(moved_routing(routing, move) for routing in request.routing),
         methods=tuple(_moved_entry(entry, move) for entry in request.methods),
     )
+
+
+def _moved_dataset(entry: DatasetEntry, move: Move) -> DatasetEntry:
+    metrics = tuple(_moved_code(name, move) for name in entry.metrics)
+    return replace(entry, path=Path(move(str(entry.path))), metrics=metrics)
 
 
 def _moved_entry(entry: MethodEntry, move: Move) -> MethodEntry:
@@ -100,6 +105,6 @@ def needs_workdir(request: BenchRequest) -> bool:
     texts = (text for entry in (request.shared, *request.methods) for text in entry.texts())
     return (
         any(entry.is_command for entry in request.methods)
-        or any(map(_is_code, (*sources, *request.metrics)))
+        or any(map(_is_code, (*sources, *request.metric_words)))
         or any(text.startswith("{") or "like=" in text for text in texts)
     )

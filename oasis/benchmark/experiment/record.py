@@ -13,7 +13,7 @@ from oasis.core import runs
 from oasis.core.runs.store import Store
 from oasis.errors import UserError
 
-FORMAT = 2
+FORMAT = 3
 _NAME = "last-run"
 _PRESENTATION = ("name", "workdir", "methods", "reported", "tables", "figures")
 

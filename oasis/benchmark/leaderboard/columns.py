@@ -49,6 +49,13 @@ def dataset_metrics(card: DatasetCard) -> tuple[str, ...]:
     return (f"psnr@{protocol}", f"ssim@{protocol}", *FULL_REFERENCE[2:])
 
 
+def metrics_named(word: str, card: DatasetCard | None) -> tuple[str, ...]:
+    """Return what a word means on a dataset, wherever it is typed: on a published one, psnr is that of its papers."""
+    names = registry.parse_names(word)
+    protocol = dataset_metrics(card) if card and card.task != "own" else ()
+    return tuple(name for name in protocol if family(name) == word) or names
+
+
 def _has_dove_protocol(card: DatasetCard) -> bool:
     return card.protocol_classic.get("profile") == "dove"
 

@@ -6,7 +6,6 @@ from typing import Any, NamedTuple
 
 from oasis.benchmark.datasets.discovery import BUILTIN, Dataset
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
-from oasis.benchmark.leaderboard.columns import dataset_metrics
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.store.records import ScoreRecord
@@ -39,7 +38,7 @@ class Scored:
 
 def metrics_for(dataset: Dataset, request: BenchRequest) -> tuple[str, ...]:
     """Return a dataset's standard metrics, or those of the requested metrics that apply to it (possibly none)."""
-    requested = request.metrics_with(dataset_metrics(dataset.card))
+    requested = request.metrics_on(dataset.card, dataset.metrics)
     return tuple(name for name in requested if dataset.card.has_gt or not registry.find(name).needs_gt)
 
 

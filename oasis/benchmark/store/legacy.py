@@ -23,10 +23,10 @@ def current_fields(kind: type[Any], stored: dict[str, Any]) -> dict[str, Any]:
 
 
 def current_run(stored: dict[str, Any]) -> dict[str, Any]:
-    """Return the record of a run. Format 1 listed the rows that were timed apart, and always showed runtimes."""
-    if stored.get("format") != 1:
+    """Return the record of a run. Format 1 listed the timed rows apart, and up to 2, settings had other names."""
+    if stored.get("format") not in (1, 2):
         return stored
-    return {name: value for name, value in stored.items() if name != "timed"} | {"format": 2}
+    return {name: value for name, value in stored.items() if name != "timed"} | {"format": 3, "settings": ""}
 
 
 def has_size_and_time(path: str, state: str) -> bool:

@@ -56,8 +56,10 @@ def test_values_are_read_as_they_were_typed(project):
         ("version: 1\ntables: {main: {label: 'a b'}}", "line 2 label"),
         ("version: 1\ndata:\nseed: 1", "line 2 data value remove"),
         ("version: 1\ndata: a\ndata: b", "data twice"),
-        ("version: 2\nnew: 1", "line 1 version '2' update"),
+        ("version: 3\nnew: 1", "line 1 version '3' update"),
         ("data: clips", "version missing"),
+        ("version: 2\ndatasets:\n- clips\n- {path: clips, titel: A}", "line 4 'titel' mean title"),
+        ("version: 2\ndatasets:\n- {title: A}", "line 3 path"),
     ],
 )
 def test_a_mistake_gets_its_line_before_anything_runs(project, text, facts, capsys):
@@ -194,7 +196,7 @@ def test_folders_outside_the_project_are_not_in_the_file_but_this_machine_rememb
     text = Path("runs/bench/experiment.yaml").read_text()
     assert "private" not in text and "my files" not in text and "/usr/bin/env" in text
     second, _ = request_of(["--config", "runs/bench/experiment.yaml"], monkeypatch)
-    assert (second.data, second.vary, second.methods[0]) == (first.data, first.vary, first.methods[0])
+    assert (second.datasets, second.vary, second.methods[0]) == (first.datasets, first.vary, first.methods[0])
     assert shlex.split(variables.expanded(second.methods[1].source, is_command=True)) == shlex.split(command)
     assert Path("runs/bench/experiment.yaml").read_text() == text
 
@@ -207,10 +209,10 @@ def test_another_machine_needs_the_variable_of_a_folder_or_an_option_in_its_plac
     config = ["--config", "runs/bench/experiment.yaml"]
     assert main(["bench", *config]) == 2
     assert_mentions(capsys.readouterr().err, f"clips {name}")
-    assert request_of([*config, "--data", "clips", "--out", "other"], monkeypatch)[0].data == Path("clips")
+    assert request_of([*config, "--data", "clips", "--out", "other"], monkeypatch)[0].datasets[0].path == Path("clips")
     theirs = outside.rename(outside.with_name("theirs"))
     monkeypatch.setenv(name, str(theirs))
-    assert request_of(config, monkeypatch)[0].data == theirs / "clips"
+    assert request_of(config, monkeypatch)[0].datasets[0].path == theirs / "clips"
     assert Path("runs/bench/experiment.yaml").read_text() == text
 
 

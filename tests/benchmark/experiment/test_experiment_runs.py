@@ -196,7 +196,7 @@ def test_default_stands_for_the_metrics_of_each_dataset(monkeypatch):
 def test_a_bare_reported_name_follows_the_dataset_and_the_report_checks_the_rows(capsys):
     for name, clip in (("REDS4", "011"), ("Vid4", "city")):
         shutil.copytree("clips/011", f"sets/{name}/GT/{clip}")
-    run(f"{BENCH} --data sets --method bicubic")
+    run(f"{BENCH.replace('clips', 'sets')} --method bicubic")
     Path("theirs.csv").write_text("method,dataset,psnr\nA,REDS4 (BI),31.42\nA,Vid4,27.24\n")
     run("report --folder runs/bench --reported theirs.csv --out paper")
     table = Path("paper/table.md").read_text()
