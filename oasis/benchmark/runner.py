@@ -24,6 +24,7 @@ from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.execution import jobs
 from oasis.benchmark.execution.cluster import check_cluster
 from oasis.benchmark.execution.code_check import CodeCheck
+from oasis.benchmark.execution.metric_speeds import time_metrics
 from oasis.benchmark.execution.sampling import Sampling
 from oasis.benchmark.experiment.datasets import listed_datasets
 from oasis.benchmark.experiment.record import RunRecord
@@ -169,13 +170,14 @@ class Bench:
         return self.started + (self.request.budget or math.inf) - 1.5 * self._publishing_seconds
 
     def dry_run(self) -> None:
-        """Print the plan for this machine and its estimated cost, without computing or writing anything."""
+        """Print the plan for this machine and its estimated cost, without scoring or writing anything."""
         with step("planning the jobs"):
             self._drop_unavailable(failed_downloads=set())
             self._read_datasets()
             plan = self._plan(failed_downloads=set())
             for line in itertools.chain(*(CodeCheck(method, plan.rows).describe() for method in self.methods)):
                 logger.info(f"{line}; this plan assumes that they are not")
+            time_metrics(plan.planner, plan.rows, Executor(local_resources(1, self.request.chosen_device)))
             if obstacle := self._log_plan(
                 plan, local_resources(self.workers, self.request.chosen_device), in_detail=True
             ):
@@ -214,6 +216,7 @@ class Bench:
         self._prepare_work_folder()
         plan = self._plan(failed_downloads)
         confirmed = self._check_stored_results(plan, executor)
+        time_metrics(plan.planner, plan.rows, executor)
         if obstacle := self._log_plan(plan, executor.resources, in_detail=not plan.sample_size):
             raise UserError(obstacle)
         self._claim_results(plan, confirmed)

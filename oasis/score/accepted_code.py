@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "9c4c7ada1d86"
+ACCEPTED_CODE = "42ee3afcdaf1"

@@ -94,12 +94,13 @@ def score_together(outputs: Sequence[Scoring]) -> list[ClipScores]:
 
 def _prepared(job: ClipJob) -> ClipJob:
     """Make room for a job's networks, and return it with its device. The CPU's group never initialises CUDA."""
-    _make_room_for({weight for name in job.measures for weight in registry.find(name).weights})
+    make_room_for(job.measures)
     return job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu")
 
 
-def _make_room_for(weights: set[str]) -> None:
+def make_room_for(metrics: Sequence[str]) -> None:
     """Free the networks of earlier jobs before others are loaded, as when a dataset without ground truth follows."""
+    weights = {weight for name in metrics for weight in registry.find(name).weights}
     if weights - _loaded_weights and _loaded_weights - weights:
         release_networks()
     _loaded_weights.update(weights)

@@ -18,13 +18,14 @@ from oasis.benchmark.execution import cluster as cluster_checks
 from oasis.benchmark.planning import previews
 from oasis.cli import main
 from oasis.core.runs import dist
-from oasis.core.runs.executor import local_resources
+from oasis.core.runs.executor import Executor, local_resources
 from oasis.data import opencv
 from oasis.data.video.reading import frame_tensors
 from oasis.data.video.source import frame_arrays
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
-from oasis.score import workload
+from oasis.score import speeds, workload
+from oasis.score.speeds import Speed
 
 NET = """
 import os, pathlib, psutil, torch
@@ -280,6 +281,24 @@ def test_a_dry_run_knows_what_is_cached(capsys):
     for metrics, jobs in (("psnr", "0 inference and 0 scoring"), ("psnr,ssim", "0 inference and 3 scoring")):
         assert main(f"bench --data clips --method bicubic --limit 4 --metrics {metrics} --dry-run".split()) == 0
         assert jobs in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("only_tables")
+def test_the_plan_rests_on_the_measured_speed_of_the_metrics_which_is_stored(monkeypatch, capsys):
+    timed = []
+    hour_per_frame = Speed(3600 / (72 * 88))
+    monkeypatch.setattr(speeds, "_measure", lambda metric, *_: timed.append(metric) or hour_per_frame)
+    run(["bicubic"], metrics="psnr")
+    arguments = ["--metrics", "psnr", "--workers", "1", "--dry-run"]
+    assert main(["bench", "--data", "clips", "--methods", "bicubic", "--method", "copy=clips", *arguments]) == 0
+    assert all("estimated: about 12" in said for said in capsys.readouterr())
+    assert timed == ["psnr@y"]
+
+
+def test_a_small_plan_does_not_limit_the_workers_of_the_next():
+    executor = Executor(local_resources(4, "cpu"))
+    executor.limit_workers(1)
+    assert (executor.placement.resources.workers, executor.resources.workers) == (1, 4)
 
 
 def test_a_model_that_cannot_fit_is_rejected_before_any_clip(monkeypatch):

@@ -43,7 +43,7 @@ class Sampling:
         self.cells = [cell for row in rows for cell in cells_of(row, size, planner.skipped_metrics)]
         self._rounds = 0
         self._pace = 1.0
-        self._scoring_pace = 1 / resources.workers
+        self._scoring_pace = 1 / resources.parallel_jobs
         self.update()
 
     @property
@@ -109,7 +109,7 @@ class Sampling:
         if was_predictable:  # only an overrun counts, because the speeds below already correct for a quick round
             self._pace = max(1.0, (time.monotonic() - start) / chosen.seconds)
         if pace := planned.scoring_pace():
-            self._scoring_pace = pace / planned.settings.workers
+            self._scoring_pace = pace / (planned.resources.parallel_jobs * planned.resources.machines)
         self.update()
         for row in self.rows:
             self.planner.observe_overhead(row.method, planned)
@@ -117,7 +117,7 @@ class Sampling:
         return True
 
     def _new_round(self) -> SampleRound:
-        return SampleRound(self.planner, self._scoring_pace, workers=self.resources.workers)
+        return SampleRound(self.planner, self._scoring_pace, workers=self.resources.parallel_jobs)
 
     def _fill(self, seconds: float, limit: float, *, is_quick: bool) -> SampleRound:
         chosen = self._new_round()

@@ -72,7 +72,7 @@ class PlanForecast:
 
     def remaining_seconds(self) -> float:
         """Return the rest of the run if all workers are busy. It takes much less time to find than an `estimate`."""
-        return sum(self.seconds_of(job) for job in self.jobs if job not in self.finished) / self.resources.workers
+        return sum(self.seconds_of(job) for job in self.jobs if job not in self.finished) / self.resources.parallel_jobs
 
     def scoring_pace(self) -> float | None:
         """Return how many times as long as planned the scoring jobs took, or None if none has ended."""

@@ -10,7 +10,8 @@ from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning import previews
 from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs, Resources
 from oasis.score import workload
-from oasis.score.metrics import costs
+from oasis.score.decoded import decoding_threads
+from oasis.score.speeds import Speeds
 
 FRAME = 720 * 1280
 """The output pixels of the frame to which rates refer."""
@@ -85,7 +86,7 @@ class Item:
     @property
     def scored_size(self) -> tuple[int, int, int]:
         """The frames, height and width that are scored."""
-        return len(self.frames), self.size.height * self.size.scale, self.size.width * self.size.scale
+        return scored_size(self.size, len(self.frames))
 
     @property
     def frame_area(self) -> float:
@@ -96,6 +97,11 @@ class Item:
     def computed_frames(self) -> int:
         """The number of frames that its inference computes."""
         return (self.inference.frames or self.size.frames) if self.inference else 0
+
+
+def scored_size(size: InputSize, frames: int) -> tuple[int, int, int]:
+    """Return the length, height and width of some frames of an output."""
+    return frames, size.height * size.scale, size.width * size.scale
 
 
 def frame_area(size: InputSize) -> float:
@@ -130,6 +136,7 @@ class Settings:
         threads: The threads of a network that has the CPU to itself.
         common: Whether all methods are scored on their common region.
         deletes_outputs: Whether outputs are deleted after scoring. Inference then stays at most a batch ahead.
+        speeds: Those of the metrics.
         skipped: Metrics without weights, which cost nothing.
         is_round: Whether it is a round of a sample. That is one batch, because only its end gives a table.
     """
@@ -140,6 +147,7 @@ class Settings:
     threads: int = 1
     common: bool = False
     deletes_outputs: bool = False
+    speeds: Speeds = field(default_factory=Speeds)
     skipped: frozenset[str] = frozenset()
     is_round: bool = False
 
@@ -259,10 +267,10 @@ def _score_job(
     item, *others = items
     computed = [name for name in metrics if name not in settings.skipped]
     needs = workload.needs_of(computed, item.scored_size, settings.device, has_gt=item.has_gt, outputs=len(items))
-    seconds = _reading_seconds(item, len(item.frames), len(items)) + sum(
-        costs.seconds(name, len(item.sample.get(name, item.frames)), *item.scored_size[1:], len(items))
-        for name in computed
-    )
+    sizes = {name: scored_size(item.size, len(item.sample.get(name, item.frames))) for name in computed}
+    seconds = sum(settings.speeds.seconds(name, size, len(items)) for name, size in sizes.items())
+    reading = _reading_seconds(item, len(item.frames), len(items))
+    seconds += reading / decoding_threads(settings.device) if needs.gpu else reading
     return PlannedJob("score", item, after, needs, seconds, tuple(metrics), tuple(others))
 
 

@@ -1,4 +1,4 @@
-"""Gather what `plan.make_plan` needs: what is cached, and the speed and memory of each method."""
+"""Gather what `plan.make_plan` needs: what is cached, and the speed of each method and metric."""
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -20,6 +20,7 @@ from oasis.benchmark.request import BenchRequest
 from oasis.core.runs import limits
 from oasis.core.runs.placement import Resources
 from oasis.score.sampled_metrics import frames_read
+from oasis.score.speeds import Speeds
 
 FRAMES_FOR_WORKERS = 40
 """Fewer 1280x720 frames than this are finished in the calling process, because workers take seconds to start."""
@@ -31,6 +32,7 @@ class Planner:
 
     request: BenchRequest
     skipped_metrics: Collection[str]
+    speeds: Speeds = field(default_factory=Speeds, init=False)
     _requirements: dict[Method, dict[InputSize, tuple[int, int]]] = field(default_factory=dict, init=False)
     _has_workers: bool = field(default=False, init=False)
     _sizes: dict[Method, set[InputSize]] = field(default_factory=dict, init=False)
@@ -93,6 +95,7 @@ class Planner:
             common=request.allowed.common,
             deletes_outputs=request.delete_outputs,
             is_round=any(item.sample for item in items),
+            speeds=self.speeds,
             skipped=frozenset(self.skipped_metrics),
         )
         return PlanForecast(plan.make_plan(items, settings), settings, resources)
@@ -157,7 +160,7 @@ class Planner:
 
 
 def needs_workers(datasets: Sequence[PreparedDataset]) -> bool:
-    """Return whether even one method on these datasets is worth starting workers."""
+    """Return whether one output for each clip of these datasets is worth starting workers."""
     sizes = (size for dataset in datasets for size in dataset.sizes.values())
     return sum(size.frames * plan.frame_area(size) for size in sizes) >= FRAMES_FOR_WORKERS
 

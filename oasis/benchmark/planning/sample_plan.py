@@ -5,17 +5,16 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property, lru_cache
+from functools import cached_property
 from statistics import fmean
 from typing import NamedTuple, TypeAlias
 
 from oasis.benchmark.datasets.discovery import InputSize
-from oasis.benchmark.planning.plan import FILE_SECONDS, JOB_SECONDS, Item, frame_area
+from oasis.benchmark.planning.plan import FILE_SECONDS, JOB_SECONDS, Item, frame_area, scored_size
 from oasis.benchmark.planning.planner import Planner, needs_input
 from oasis.benchmark.planning.rows import BenchRow, Wanted
 from oasis.benchmark.store.aggregate import FrameDraw
 from oasis.score import sampled_metrics
-from oasis.score.metrics import costs
 from oasis.score.sampled_metrics import frames_read, unit_of
 from oasis.score.sampling import clip_order
 from oasis.score.sampling_error import UNBOUNDED, ClipSample, sampling_error, smallest_sample
@@ -40,7 +39,6 @@ INPUT_SECONDS = 0.15
 """Seconds to generate the LQ input of a 1280x720 frame."""
 Draws: TypeAlias = Mapping[tuple[str, str], FrameDraw | str | None]
 """The sample of a row by clip and metric. None is the whole clip, and a text says why a clip is not in it."""
-_metric_seconds = lru_cache(maxsize=4096)(costs.seconds)
 
 
 class SampleStep(NamedTuple):
@@ -154,15 +152,6 @@ def _has_fixed_size(row: BenchRow) -> bool:
     return row.request.sample is not None and row.request.budget is None
 
 
-def _scoring_seconds(size: InputSize, sample: Wanted) -> float:
-    """Return the time that `costs` expects of one core for a scoring job."""
-    seconds = JOB_SECONDS + len(frames_read(sample, size.frames)) * frame_area(size) * FILE_SECONDS
-    for metric, numbers in sample.items():
-        count = size.frames if numbers is None else len(numbers)
-        seconds += _metric_seconds(metric, count, size.height * size.scale, size.width * size.scale)
-    return seconds
-
-
 def _column_prices(seconds: Mapping[SampleCell, float]) -> dict[SampleCell, float]:
     """Return one price for the cells of a column whose goals take similar `seconds`.
 
@@ -186,8 +175,8 @@ class SampleRound:
     """The steps that run together before the tables are updated.
 
     Attributes:
-        planner: Knows the speed of the methods.
-        scoring_pace: Wall-clock seconds for each second that `costs` expects of one core.
+        planner: Knows the speed of the methods and metrics.
+        scoring_pace: Wall-clock seconds for each second that is expected of one worker.
         samples: What is to be scored, by row and clip, and then by metric.
         seconds: The estimated time of all that.
         workers: How many jobs run at a time.
@@ -260,7 +249,14 @@ class SampleRound:
     def job_seconds(self, cell: SampleCell, step: SampleStep) -> float:
         """Return the time of the job that scores a step. More workers do not shorten it."""
         sample = {**self.samples.get((cell.row, step.clip), {}), **cell.missing(step)}
-        return self.workers * self.scoring_pace * _scoring_seconds(cell.row.clips[step.clip].size, sample)
+        return self.workers * self._scoring_seconds(cell.row.clips[step.clip].size, sample)
+
+    def _scoring_seconds(self, size: InputSize, sample: Wanted) -> float:
+        seconds = JOB_SECONDS + len(frames_read(sample, size.frames)) * frame_area(size) * FILE_SECONDS
+        for metric, numbers in sample.items():
+            count = size.frames if numbers is None else len(numbers)
+            seconds += self.planner.speeds.seconds(metric, scored_size(size, count))
+        return self.scoring_pace * seconds
 
     def _prices(self, cells: Sequence[SampleCell]) -> dict[SampleCell, float]:
         """Rank cells by the time of their goals, so that cheap columns get error bounds before a costly one starts."""
@@ -287,7 +283,7 @@ class SampleRound:
         if row.prepared.original.recipe and name not in row.prepared.generated:
             generated = size.frames if needs_input(row, row.clips[name], sample) else computed
             inference += generated * frame_area(size) * INPUT_SECONDS
-        return self.scoring_pace * _scoring_seconds(size, sample) + (inference if computed else 0.0)
+        return self._scoring_seconds(size, sample) + (inference if computed else 0.0)
 
     def items(self) -> list[Item]:
         """Return the items of its plan: row by row, so that each network is loaded once, and the safest first."""

@@ -59,9 +59,8 @@ class Executor:
         self._warm_ups: list[Future[Any]] = []
 
     def limit_workers(self, workers: int) -> None:
-        """Change how many tasks may run at a time."""
-        self.resources = replace(self.resources, workers=workers)
-        self.placement.resources = self.resources
+        """Change how many of the next tasks may run at a time. `resources` stays what the machine offers."""
+        self.placement.resources = replace(self.resources, workers=workers)
 
     def start_workers(self, warm_up: Callable[[], None]) -> None:
         """Start the first CPU workers, which run `warm_up` while the caller prepares the tasks."""
@@ -103,7 +102,7 @@ class Executor:
 
     def runs_in_caller(self, task: Task) -> bool:
         """Return whether a task runs in this process."""
-        return task.needs.in_caller or self.resources.workers == 1
+        return task.needs.in_caller or self.placement.resources.workers == 1
 
     def _start_tasks(self) -> bool:
         """Start what fits, and return whether any result is outstanding."""

@@ -34,6 +34,11 @@ class Resources:
     machines: float = 1
 
     @property
+    def parallel_jobs(self) -> int:
+        """How many of a run's main jobs run at a time: one for each GPU, or else for each worker."""
+        return min(len(self.gpus) or self.workers, self.workers)
+
+    @property
     def cpu_slots(self) -> int:
         """The cores for jobs without a GPU. Each GPU keeps a core for its worker."""
         return max(1, self.cpus - len(self.gpus))

@@ -1,7 +1,7 @@
-"""Estimate the time and memory that a metric needs on one CPU thread.
+"""Estimate the memory that a metric needs on a CPU.
 
-The figures are rounded from measurements at one frame size on an AMD EPYC with AVX2, such as those of
-benchmarks/profilers/profile_metrics.py. Those of LPIPS with VGG and of RAFT's correlation volume are derived.
+The figures are rounded from measurements at one frame size, such as those of benchmarks/profilers/profile_metrics.py.
+Those of LPIPS with VGG and of RAFT's correlation volume are derived.
 """
 
 from typing import NamedTuple
@@ -17,67 +17,45 @@ class Cost(NamedTuple):
     """What a metric needs.
 
     Attributes:
-        seconds: Time per megapixel of the scored frames.
         bytes_per_pixel: Peak memory per pixel of one frame.
         megabytes: Memory at any frame size: packages, weights and buffers.
-        seconds_per_clip: Time at any clip size.
         shared_bytes_per_pixel: The size of what it derives from a reference frame, which takes half of its time.
         kept: The part of its memory that each further output needs, if several are scored together.
     """
 
-    seconds: float
     bytes_per_pixel: float
     megabytes: float = 50
-    seconds_per_clip: float = 0.0
     shared_bytes_per_pixel: int = 0
     kept: float = 0.0
 
 
 _COSTS = {
-    "psnr": Cost(0.007, 35, 10),
-    "ssim": Cost(0.06, 25, 10),
-    "ssim@y": Cost(0.03, 25, 10),
-    "ms_ssim": Cost(0.07, 90, 200),
-    "gmsd": Cost(0.06, 90, 200),
-    "lpips": Cost(0.42, 150, 250, shared_bytes_per_pixel=42),
-    "lpips@vgg": Cost(10.0, 1500, 600, shared_bytes_per_pixel=500),
-    "tlp": Cost(0.42, 250, 250, shared_bytes_per_pixel=42, kept=0.15),
-    "dists": Cost(11.0, 150, 800, shared_bytes_per_pixel=500),
-    "clipiqa": Cost(2.7, 60, 750),
-    "musiq": Cost(3.1, 70, 450),
-    "niqe": Cost(0.075, 25, 100),
-    "dover": Cost(0.02, 30, 950, 65.0, kept=0.4),
-    "ewarp": Cost(0.45, 120, shared_bytes_per_pixel=9),
-    "ewarp_excess": Cost(0.48, 130, shared_bytes_per_pixel=9),
-    "tof": Cost(0.45, 100, shared_bytes_per_pixel=8),
-    "flicker": Cost(0.02, 20, 10),
-    "colour": Cost(0.015, 25, 10),
-    "sharpness": Cost(0.02, 20, 10),
+    "psnr": Cost(35, 10),
+    "ssim": Cost(25, 10),
+    "ms_ssim": Cost(90, 200),
+    "gmsd": Cost(90, 200),
+    "lpips": Cost(150, 250, shared_bytes_per_pixel=42),
+    "lpips@vgg": Cost(1500, 600, shared_bytes_per_pixel=500),
+    "tlp": Cost(250, 250, shared_bytes_per_pixel=42, kept=0.15),
+    "dists": Cost(150, 800, shared_bytes_per_pixel=500),
+    "clipiqa": Cost(60, 750),
+    "musiq": Cost(70, 450),
+    "niqe": Cost(25, 100),
+    "dover": Cost(30, 950, kept=0.4),
+    "ewarp": Cost(120, shared_bytes_per_pixel=9),
+    "ewarp_excess": Cost(130, shared_bytes_per_pixel=9),
+    "tof": Cost(100, shared_bytes_per_pixel=8),
+    "flicker": Cost(20, 10),
+    "colour": Cost(25, 10),
+    "sharpness": Cost(20, 10),
 }
 """By protocol or, for all other protocols, by family."""
-_DEFAULT = Cost(0.5, 300, 300, kept=1.0)
-_RAFT = Cost(77.0, 1200, 300, shared_bytes_per_pixel=9)
-
-
-def seconds(metric_name: str, frames: int, height: int, width: int, outputs: int = 1) -> float:
-    """Estimate the CPU seconds of a metric for one clip, without decoding.
-
-    Args:
-        metric_name: The full name. A suffix such as -every10 reduces the number of scored frames.
-        frames: Length of the clip.
-        height: Height of the output in pixels.
-        width: Width of the output in pixels.
-        outputs: How many outputs of the clip are scored together.
-    """
-    selected = registry.split_frames(metric_name)[1]
-    count = len(range(frames)[selected] if isinstance(selected, slice) else selected)
-    cost = _find_cost(metric_name, height * width)
-    times = (outputs + 1) / 2 if shared_bytes(metric_name, height, width) else outputs
-    return times * (cost.seconds_per_clip + cost.seconds * count * height * width / 1e6)
+_DEFAULT = Cost(300, 300, kept=1.0)
+_RAFT = Cost(1200, 300, shared_bytes_per_pixel=9)
 
 
 def memory(metric_name: str, frames: int, height: int, width: int) -> int:
-    """Estimate a metric's peak bytes above an idle process with torch. The arguments are those of `seconds`."""
+    """Estimate a metric's peak bytes above an idle process with torch."""
     cost = _find_cost(metric_name, height * width)
     custom = registry.find_custom(metric_name)
     held_frames = 2 * frames if custom and not custom.single_frames else 0
@@ -111,7 +89,4 @@ def _find_cost(name: str, pixels: int) -> Cost:
 def _raft_cost(pixels: int, share: float) -> Cost:
     """Return the cost of two flows on `share` of the pixels. RAFT correlates every 8x8 cell with every other one."""
     correlations_per_pixel = pixels * (share / 64) ** 2
-    return _RAFT._replace(
-        seconds=share * _RAFT.seconds + 0.025 * correlations_per_pixel,
-        bytes_per_pixel=share * _RAFT.bytes_per_pixel + 13.4 * correlations_per_pixel,
-    )
+    return _RAFT._replace(bytes_per_pixel=share * _RAFT.bytes_per_pixel + 13.4 * correlations_per_pixel)

@@ -6,6 +6,7 @@ requested. NIQE, LPIPS and the networks on a CPU have faster implementations: `n
 
 import functools
 import itertools
+import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -44,7 +45,7 @@ from oasis.score.metrics.meter import (
 COMPARED_FRAMES = 4
 """Number of evenly spaced frames that `distances_between_files` compares."""
 _RELEASE_SECONDS = 2.0
-"""A network that takes longer for a frame starts with a trimmed heap, which lowers the peak memory at little cost."""
+"""A network that took longer for a frame starts the next with a trimmed heap, which lowers the peak memory."""
 Distance = Callable[[Float[Tensor, "1 3 h w"], Float[Tensor, "1 3 h w"]], Float[Tensor, ""]]
 
 
@@ -109,12 +110,18 @@ def _make_score(name: str, setting: Setting) -> Score:
     else:
         score = partial(_rate, _NETWORKS[name](*paths, device))
 
-    def with_trimmed_heap(outputs: Pixels, reference: Frame | None) -> Tensor:
-        allocator.release_freed_memory()
-        return score(outputs, reference)
+    seconds = 0.0
 
-    is_large = device == "cpu" and costs.seconds(name, 1, setting.height, setting.width) > _RELEASE_SECONDS
-    return batched(name, with_trimmed_heap if is_large else score)
+    def with_trimmed_heap(outputs: Pixels, reference: Frame | None) -> Tensor:
+        nonlocal seconds
+        if seconds > _RELEASE_SECONDS:
+            allocator.release_freed_memory()
+        start = time.perf_counter()
+        values = score(outputs, reference)
+        seconds = time.perf_counter() - start
+        return values
+
+    return batched(name, with_trimmed_heap)
 
 
 def _rate(network: nn.Module, outputs: Pixels, reference: Frame | None) -> Tensor:

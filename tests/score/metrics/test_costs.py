@@ -1,17 +1,10 @@
-import pytest
-
 from oasis.score import registry
 from oasis.score.metrics import costs
 
 
 def test_every_metric_costs_more_for_larger_frames():
     for name in (*registry.METRICS, "psnr@y-crop4", "niqe@basicsr-3f", "mine@own-blind", "unknown"):
-        for estimate in (costs.seconds, costs.memory):
-            assert 0 < estimate(name, 100, 720, 1280) < estimate(name, 100, 1440, 2560), name
-
-
-def test_only_scored_frames_cost_time():
-    assert costs.seconds("dists@pyiqa-every10", 91, 64, 64) == pytest.approx(costs.seconds("dists@pyiqa", 10, 64, 64))
+        assert 0 < costs.memory(name, 100, 720, 1280) < costs.memory(name, 100, 1440, 2560), name
 
 
 def test_only_metrics_of_whole_clips_need_memory_for_every_frame():

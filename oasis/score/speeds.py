@@ -1,0 +1,101 @@
+"""Measure how fast the metrics are on this machine, so that a run can be planned.
+
+Each is timed on a few frames of a pattern. Their content hardly matters, and a clip's files may not exist yet.
+"""
+
+import contextlib
+import time
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import NamedTuple
+
+import numpy as np
+import torch
+
+from oasis.core.runs import allocator
+from oasis.score import registry, workload
+from oasis.score.devices import torch_threads
+from oasis.score.metrics import costs, dover, groups
+from oasis.score.metrics.meter import Frame, NoScore, Setting
+
+CPU_SIZE = (256, 384)
+"""The largest frames on which a CPU is timed. A GPU gets whole frames, because small ones would not fill it."""
+WARM_SECONDS = 1.0
+"""A call that takes a CPU longer than this is not repeated, because starting up is a small part of it."""
+Size = tuple[int, int, int]
+
+
+class Speed(NamedTuple):
+    """The seconds of a metric for each scored pixel, and at the end of a clip."""
+
+    per_pixel: float
+    per_clip: float = 0.0
+
+
+GUESS = Speed(0.5e-6)
+"""For the user's metrics, which are called only with real outputs, and for those that could not be timed."""
+
+
+class Speeds(dict[str, Speed]):
+    """Speeds by the name of a metric without its choice of frames."""
+
+    def seconds(self, metric: str, size: Size, outputs: int = 1) -> float:
+        """Estimate the time for some `outputs` of a clip of `size` (frames, height, width), without decoding."""
+        frames, height, width = size
+        stem, selected = registry.split_frames(metric)
+        count = len(range(frames)[selected] if isinstance(selected, slice) else selected)
+        speed = self.get(stem, GUESS)
+        times = (outputs + 1) / 2 if outputs > 1 and costs.shared_bytes(metric, height, width) else outputs
+        return times * (speed.per_clip + speed.per_pixel * count * height * width)
+
+
+def timed_sizes(scored: Iterable[tuple[str, Size]], device: str) -> dict[str, Size]:
+    """Given metrics with the sizes of their clips, return the size at which to time each built-in one."""
+    sizes = {}
+    for metric, (frames, height, width) in sorted(scored, key=lambda pair: pair[1][1] * pair[1][2]):
+        if not workload.uses_gpu(metric, device):
+            height, width = min(height, CPU_SIZE[0]), min(width, CPU_SIZE[1])
+        if not registry.find_custom(metric):
+            sizes[registry.split_frames(metric)[0]] = frames, height, width
+    return sizes
+
+
+def measure_speeds(sizes: Mapping[str, Size], device: str) -> Speeds:
+    """Time a group from `workload.split_by_device` as a job runs it. Their networks stay loaded for the jobs."""
+    allocator.keep_freed_memory()
+    workload.make_room_for(list(sizes))
+    speeds = Speeds()
+    for metric, size in sizes.items():
+        with contextlib.suppress(Exception), torch_threads(1):  # scoring meets the same error, and explains it
+            speeds[metric] = _measure(metric, size, device)
+    return speeds
+
+
+def _measure(metric: str, size: Size, device: str) -> Speed:
+    length, height, width = size
+    setting = Setting(
+        clip="pattern", frames=max(length, 3), height=height, width=width, device=device, sampled={metric: (1, 2)}
+    )
+    ((_, meter),), _ = groups.make_meters([metric], setting)
+    pair = [np.pad(rgb, [(0, height), (0, width + 2), (0, 0)], "reflect") for rgb in groups.example_frames()]
+    frames = ([Frame.batch([rgb[:height, n : n + width].copy()], device)[0] for rgb in pair] for n in range(3))
+    first, *later = (partial(meter.add, *both) for both in frames)
+    first()
+    per_pixel = _warm_seconds(later, device) / (height * width)
+    if isinstance(meter, dover.DoverMeter | dover.FasterVqaMeter):
+        return Speed(per_pixel, meter.passes * _warm_seconds([meter.run_pass] * 2, device))
+    with contextlib.suppress(NoScore):
+        meter.result()  # it may end a process
+    return Speed(per_pixel)
+
+
+def _warm_seconds(calls: Iterable[Callable[[], object]], device: str) -> float:
+    """Return the time of the last of some equal calls."""
+    for call in calls:
+        start = time.perf_counter()
+        call()
+        if device != "cpu":
+            torch.cuda.synchronize(device)
+        if (seconds := time.perf_counter() - start) > WARM_SECONDS and device == "cpu":
+            break
+    return seconds
