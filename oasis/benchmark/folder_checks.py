@@ -43,13 +43,13 @@ def check_folders(out: Path, work: Path) -> None:
 
 @contextlib.contextmanager
 def using_folders(out: Path, work: Path) -> Iterator[None]:
-    """Lock the work folder, and mark both folders so that `check_folders` accepts them when the run is resumed.
+    """Lock both folders, and mark them so that `check_folders` accepts them when the run is resumed.
 
     Raises:
-        UserError: If another program is using the work folder.
+        UserError: If another program is using one of them.
     """
-    with files.locked_folder(work):
-        out.mkdir(parents=True, exist_ok=True)
+    is_one = out.resolve() == work.resolve()
+    with files.locked_folder(out), contextlib.nullcontext() if is_one else files.locked_folder(work):
         (out / _OUTPUT_MARKER).touch()
         (work / _WORK_MARKER).touch()
         _remove_temporary_files(work)  # those of a killed run

@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "42ee3afcdaf1"
+ACCEPTED_CODE = "266be2710152"

@@ -89,3 +89,11 @@ def test_an_edited_table_is_kept_when_it_is_written_again(tmp_path, again, undra
     assert (out / "table.tex").read_text() == generated
     assert [path.relative_to(out).as_posix() for path in out.glob("replaced-*/*")] == ["replaced-1/table.tex"]
     assert (out / "replaced-1/table.tex").read_text().startswith("% my caption")
+
+
+def test_a_second_run_into_an_output_folder_is_refused_whatever_its_work_folder(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    with folder_checks.using_folders(out, tmp_path / "one"), pytest.raises(UserError, match="out: another process"):
+        folder_checks.using_folders(out, tmp_path / "two").__enter__()
+    with folder_checks.using_folders(out, out):
+        folder_checks.check_folders(out, out)

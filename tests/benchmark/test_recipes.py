@@ -43,7 +43,7 @@ def test_star_gets_a_longer_chunk_only_where_it_would_make_a_single_one() -> Non
     assert lengths == [None, "40", "40", None]
     changed = published("star --max_chunk_len 16")
     assert option(changed, CITY, "--max_chunk_len") == "16"
-    assert "--max_chunk_len 16" in changed.caveats([CITY])[-1]
+    assert changed.caveats([CITY])[-1].endswith("--max_chunk_len")
 
 
 @pytest.mark.parametrize(

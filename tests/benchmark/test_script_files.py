@@ -107,6 +107,18 @@ def test_a_variable_counts_if_it_was_read_or_may_have_been(tmp_path, monkeypatch
 
 
 @pytest.mark.slow
+def test_what_a_script_reads_by_name_counts_whatever_it_is_called(tmp_path, monkeypatch) -> None:
+    names = ("WINDOW_SIZE", "PROMPT", "TEMP", "RAY_STEPS")
+    script = f"import os, shutil; shutil.get_terminal_size(); [os.getenv(name) for name in {(*names, 'TMPDIR')}]"
+    project = Project(tmp_path, {"main.py": script})
+    project.run()
+    for name in (*names, "COLUMNS", "TMPDIR"):
+        with monkeypatch.context() as patch:
+            patch.setenv(name, "7")
+            assert project.is_current() == (name not in names)
+
+
+@pytest.mark.slow
 def test_an_optional_package_counts_once_it_is_installed(tmp_path, monkeypatch) -> None:
     (site := tmp_path / "site-packages").mkdir()
     monkeypatch.setenv("PYTHONPATH", str(site))

@@ -3,6 +3,7 @@
 import csv
 import os
 import random
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +12,7 @@ import mini_models
 import pytest
 
 from oasis.core.provenance import dependencies, file_hashes
+from oasis.core.provenance.observation import Observation
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
 
@@ -234,3 +236,9 @@ def test_a_model_keeps_its_identity_in_one_process_and_beside_unrelated_packages
     assert identities(LIBRARY_MODE="fast")[0] != first
     change("package", 1, variables)
     assert identities()[0] != first
+
+
+def test_a_model_depends_on_any_variable_that_it_names_but_not_on_those_of_the_terminal():
+    with Observation().observing() as used:
+        os.environ.get("TEMP"), os.getenv("WINDOW_SIZE"), os.getenv("CUDA_VISIBLE_DEVICES"), shutil.get_terminal_size()
+    assert set(used.states) == {"the variable TEMP", "the variable WINDOW_SIZE"}

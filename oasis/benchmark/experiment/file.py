@@ -34,7 +34,12 @@ def read_experiment(path: Path) -> BenchRequest:
     if files.existing_path(path).is_dir() or path.suffix.lower() not in (".yaml", ".yml"):
         raise UserError(f"{path} is not an experiment; pass a .yaml file, such as runs/bench/{NAME}")
     records.parse_file(path, lambda content: content.mapping())  # rejects repeated keys and deep nesting
-    root = yaml.compose(records.read_text(path), yaml.SafeLoader)
+    return parse_experiment(records.read_text(path), path)
+
+
+def parse_experiment(text: str, path: Path) -> BenchRequest:
+    """Return the request in a valid YAML mapping, which errors call `path`."""
+    root = yaml.compose(text, yaml.SafeLoader)
     assert root is not None  # an empty file is no mapping
     return _Reader(path).request(root)
 

@@ -46,10 +46,10 @@ def hidden_path(path: str) -> str:
 
 def hidden(word: str) -> str:
     """Return an argument of a command with a variable for the folder of each absolute path in it."""
-    name, equals, value = word.rpartition("=")
-    if os.path.isdir(os.path.dirname(value)):  # it may have spaces
-        value = hidden_path(value)
-    return _FOLDER.sub(lambda match: _variable_for(match[0]), name + equals + value)
+    name, slash, rest = word.partition(os.sep)
+    if name[-1:] in ("", "=") and os.path.isdir(os.path.dirname(slash + rest)):  # it may have any characters
+        word = name + hidden_path(slash + rest)
+    return _FOLDER.sub(lambda match: _variable_for(match[0]), word)
 
 
 def restored(text: str) -> str:

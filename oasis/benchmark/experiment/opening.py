@@ -67,7 +67,9 @@ def _overridden(
         raise UserError(f"{path} only presents joined results; run one of the experiments that were joined")
     if record and "out" not in names:
         given = replace(given, out=folder)
-    workdir = Path(os.path.abspath(folder / stored.workdir.expanduser())) if paths.needs_workdir(stored) else Path.cwd()
+    workdir = Path.cwd()
+    if paths.needs_workdir(stored):
+        workdir = Path(os.path.abspath(folder / folders.restored(paths.expanded(str(stored.workdir)))))
     if not workdir.is_dir():
         raise UserError(f"{path}: workdir is {stored.workdir}, which is no folder; enter the one that has the code")
     is_elsewhere = not given.out.exists() or not given.out.samefile(folder)
@@ -76,7 +78,7 @@ def _overridden(
     overridden = {name: getattr(BenchRequest(), name) for name in names & {"metrics", "inputs"}}
     stored = replace(stored, datasets=tuple(replace(entry, **overridden) for entry in stored.datasets))
     to_workdir = paths.between(folder, workdir)
-    stored = paths.moved(stored, lambda text: _expanded(to_workdir(text)))
+    stored = paths.moved(stored, lambda text: paths.expanded(to_workdir(text)))
     if not workdir.samefile(os.curdir):
         given = _seen_from(workdir, given)
     methods = given.methods if replaces_methods else _merged(stored.methods, given.methods)
@@ -85,13 +87,6 @@ def _overridden(
     added = 0 if replaces_methods else len(methods) - len(stored.methods)
     merged = replace(stored, **overrides | {"vary": lists}, methods=tuple(methods), added_methods=added, workdir=Path())
     return paths.moved(merged, folders.restored), workdir
-
-
-def _expanded(path: str) -> str:
-    """Return a path with the values of its variables. An unknown folder stays, because an option may replace it."""
-    with contextlib.suppress(UserError):
-        path = folders.restored(path)
-    return path if path.startswith(f"${{{folders.PREFIX}") else os.path.expanduser(variables.expanded(path))
 
 
 def _seen_from(workdir: Path, given: BenchRequest) -> BenchRequest:

@@ -1,5 +1,6 @@
 """The paths in a request, which are relative to the experiment's file when stored, and to its `workdir` when run."""
 
+import contextlib
 import os
 import re
 from collections.abc import Callable
@@ -8,11 +9,14 @@ from pathlib import Path
 from typing import Any
 
 from oasis.benchmark.entries import DENSE, DatasetEntry, MethodEntry, split_routing
+from oasis.benchmark.experiment import folders, variables
+from oasis.benchmark.experiment.file import NAME, read_experiment
 from oasis.benchmark.methods.script_spec import RECIPES
 from oasis.benchmark.request import BenchRequest
 from oasis.core import vary
 from oasis.core.runs.user_code import split_reference
 from oasis.data.weights import WEIGHTS
+from oasis.errors import UserError
 from oasis.model.configs import MODELS
 
 Move = Callable[[str], str]
@@ -30,6 +34,53 @@ def between(source: Path, target: Path) -> Move:
         return path if is_fixed else os.path.relpath(source / path, target)
 
     return move
+
+
+def expanded(path: str) -> str:
+    """Return a path with the values of its variables. An unknown folder stays, because an option may replace it."""
+    with contextlib.suppress(UserError):
+        path = folders.restored(path)
+    return path if path.startswith(f"${{{folders.PREFIX}") else os.path.expanduser(variables.expanded(path))
+
+
+def into(out: Path) -> Move:
+    """Return the move by which every file in the folder of a run writes the paths of the working directory.
+
+    A path within the project, or one that was typed as relative, is relative to `out`. Any other gets a variable for
+    its folder, and so does the project if `out` lies elsewhere. What the experiment in `out` has written stays.
+    """
+    folder, here = Path(os.path.abspath(out)), Path.cwd()
+    is_near = not out.is_absolute() or folder.is_relative_to(here)
+    common = Path(os.path.commonpath([folder, here]))
+    project = common if is_near and common.name else folder
+    written = _written_in(folder)
+
+    def move(path: str) -> str:
+        whole = Path(os.path.abspath(path))
+        known = next((one for one in (whole, *whole.parents) if one in written), None)
+        if known and not whole.is_relative_to(folder):
+            return str(written[known] / whole.relative_to(known))
+        if whole.is_relative_to(project) or (is_near and not os.path.isabs(path)):
+            return os.path.relpath(whole, folder)
+        return folders.hidden_path(str(whole))
+
+    return move
+
+
+def _written_in(folder: Path) -> dict[Path, Path]:
+    """Return how the experiment in a folder writes each place, unless by its absolute path."""
+    written = {}
+
+    def note(path: str) -> str:
+        if not os.path.isabs(path):
+            written[Path(os.path.abspath(folder / expanded(path)))] = Path(path)
+        return path
+
+    with contextlib.suppress(UserError, OSError):
+        request = read_experiment(folder / NAME)
+        note(str(request.workdir))
+        moved(request, note)
+    return written
 
 
 def moved(request: BenchRequest, move: Move) -> BenchRequest:

@@ -1,11 +1,13 @@
 """What the last run of an experiment has made. With it, the tables and figures need nothing but the folder."""
 
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
 from oasis.benchmark.entries import MethodEntry
+from oasis.benchmark.experiment import paths
 from oasis.benchmark.experiment.file import as_yaml
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.store import legacy
@@ -72,6 +74,10 @@ class ClipFile(NamedTuple):
     path: str
     sha256: str
     matrix: int | None = None
+
+    def located(self, folder: Path) -> Path:
+        """Return its path, given the run's folder. It does not exist if it is in a folder of another machine."""
+        return Path(os.path.normpath(folder / paths.expanded(self.path)))  # without following links
 
 
 class RecordedClip(NamedTuple):

@@ -4,13 +4,15 @@ import contextlib
 import os
 import re
 import shlex
+import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from oasis.benchmark.entries import MethodEntry
-from oasis.benchmark.experiment import folders, legacy, paths, variables
-from oasis.benchmark.experiment.file import NAME, experiment_text, read_experiment
+from oasis.benchmark.experiment import legacy, paths, variables
+from oasis.benchmark.experiment.file import NAME, as_yaml, experiment_text, parse_experiment, read_experiment
 from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.progress import logger
 from oasis.benchmark.request import BenchRequest
@@ -39,22 +41,29 @@ class StoredExperiment:
         stored = cls(request, request.out)
         secrets = variables.Secrets()
         methods = tuple(stored._with_copies(_without_secrets(entry, secrets)) for entry in request.methods)
-        lists = {name: [folders.hidden(secrets.hidden(one)) for one in values] for name, values in request.vary.items()}
+        lists = {name: list(map(secrets.hidden, values)) for name, values in request.vary.items()}
         request = replace(request.with_shared(stored._with_copies(request.shared)), methods=methods, vary=lists)
         if request.reported:
             stored.copies[REPORTED] = files.existing_path(request.reported).read_bytes()
             request = replace(request, reported=stored.out / REPORTED)
-        workdir = stored._portable(os.curdir) if paths.needs_workdir(request) else os.curdir
-        stored.request = replace(paths.moved(request, stored._portable), workdir=Path(workdir))
+        move = paths.into(stored.out)
+        workdir = move(os.curdir) if paths.needs_workdir(request) else os.curdir
+        asked, stored.request = stored.request, replace(paths.moved(request, move), workdir=Path(workdir))
+        typed = tuple(map(_with_source, methods, asked.methods))
+        stored._check_read_back(replace(request, methods=typed, vary=asked.vary), secrets)
         return stored
 
-    def _portable(self, path: str) -> str:
-        """Return a path as seen from the file. An absolute one outside the project does not move with it."""
-        out = Path(os.path.abspath(self.out))
-        common = Path(os.path.commonpath([out, Path.cwd()]))
-        if not os.path.isabs(path) or Path(path).is_relative_to(common if common.name else out.parent):
-            return os.path.relpath(path, out)
-        return folders.hidden_path(re.sub(rf"^{re.escape(os.path.expanduser('~'))}(?=/)", "~", path))
+    def _check_read_back(self, asked: BenchRequest, secrets: variables.Secrets) -> None:
+        """Warn unless the file's text means what was `asked`, on this machine and with its secrets."""
+        try:
+            read = parse_experiment(experiment_text(self.request), self.out / NAME)
+            read = paths.moved(read, lambda path: str(self.out / paths.expanded(path)))
+            ours, theirs = _meaning(read, secrets), _meaning(asked, secrets)
+            problem = ", ".join(name for name in {**ours, **theirs} if ours.get(name) != theirs.get(name))
+        except UserError as error:
+            problem = str(error)
+        if problem:
+            warnings.warn(f"{self.out / NAME} will not repeat this run; correct its {problem}", stacklevel=2)
 
     def _with_copies(self, entry: MethodEntry) -> MethodEntry:
         routings: list[RoutingTable | str] = []
@@ -107,7 +116,7 @@ class StoredExperiment:
             if earlier is None or experiment_text(earlier) != text:  # otherwise the user's comments stay
                 files.write_text(self.out / NAME, text)
         if needed := sorted(set(variables.variables_in(text)) - set(variables.known())):
-            logger.info(f"{self.out / NAME} holds no secret; to run it, set {', '.join(needed)}")
+            logger.info(f"to run {self.out / NAME}, set {', '.join(needed)} to what was typed in its place")
 
     def _earlier_request(self) -> BenchRequest | None:
         with contextlib.suppress(UserError, FileNotFoundError):  # `keeping_edits` keeps an invalid file
@@ -151,8 +160,25 @@ def _without_secrets(entry: MethodEntry, secrets: variables.Secrets) -> MethodEn
     """Return an entry that can be written. Of an object in memory, only the name remains."""
     if entry.kind == "object":
         return replace(entry, source=getattr(entry.source, "__name__", type(entry.source).__name__))
-    hidden = secrets.hidden_command if entry.is_command else secrets.hidden
-    return replace(entry, source=hidden(entry.source))
+    if entry.is_command:
+        return replace(entry, source=secrets.hidden_command(entry.source))
+    return replace(entry, source=secrets.hidden_model(entry.source)) if entry.kind == "model" else entry
+
+
+def _with_source(entry: MethodEntry, asked: MethodEntry) -> MethodEntry:
+    return entry if entry.kind == "object" else replace(entry, source=asked.source)
+
+
+def _meaning(request: BenchRequest, secrets: variables.Secrets) -> dict[str, Any]:
+    """Return the options of a request with absolute paths, the values of its variables, and commands as arguments."""
+    content = as_yaml(replace(paths.moved(request, os.path.abspath), workdir=Path()))
+    for method in content.get("methods", ()):
+        for kind in method.keys() & {"model", "command", "outputs"}:
+            source = variables.expanded(method[kind], is_command=kind == "command", secrets=secrets.values)
+            method[kind] = variables.words_of(source) if kind == "command" else source
+    for values in content.get("vary", {}).values():
+        values[:] = [variables.expanded(value, secrets=secrets.values) for value in values]
+    return content
 
 
 def write_if_changed(path: Path, content: bytes) -> None:

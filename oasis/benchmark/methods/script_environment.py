@@ -30,15 +30,14 @@ def used_environment(
         environment: The variables that it has inherited.
         is_observed: Whether the probe ran in all its Python scripts.
     """
-    read, packages, programs = (
-        {entry["name"] for entry in entries if entry["kind"] == kind} for kind in ("variable", "package", "command")
-    )
+    kinds = ("own variable", "variable", "package", "command")
+    own, read, packages, programs = ({entry["name"] for entry in entries if entry["kind"] == kind} for kind in kinds)
     texts = [*script.arguments, *(path.read_text(errors="replace") for path in shell_scripts)]
-    read.update(re.findall(r"\$\{?([A-Za-z_]\w*)", " ".join(texts)))
+    own.update(re.findall(r"\$\{?([A-Za-z_]\w*)", " ".join(texts)))
     if os.sep not in script.arguments[0]:
         programs.add(script.arguments[0])
     may_read_any = "" in read or not is_observed or bool(shell_scripts) or _runs_native_code(script, entries)
-    names = dependencies.variables(read - {""})
+    names = dependencies.variables(own) | dependencies.variables(read - {""}, by_library=True)
     names |= dependencies.unobserved_variables(environment, only_native=not may_read_any)
     names -= dependencies.variables(script.variables)  # their values are part of the command
     names.update(dependencies.PACKAGE + path for path in packages)

@@ -17,7 +17,6 @@ import torch
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_spec import RECIPES, ScriptRecipe, ScriptSpec, recipe_for, split_assignments
 from oasis.core import files
-from oasis.core.files.redaction import clean_command
 from oasis.core.observer import file_access, launch
 from oasis.data.video import ffmpeg
 from oasis.errors import UserError
@@ -184,7 +183,8 @@ class Script:
         if (gpus := self._usable_gpus(self._wanted_gpus(sizes))) > 1:
             remarks.append(f"its time is that of up to {gpus} GPUs")
         if self.has_recipe and self._user_arguments:
-            remarks.append(f"its recipe was changed by {clean_command(self.arguments[-self._user_arguments :])}")
+            flags = [word.partition("=")[0] for word in self.arguments[-self._user_arguments :] if word[:2] == "--"]
+            remarks.append(f"its recipe was changed by {', '.join(flags) or 'further arguments'}")
         return list(dict.fromkeys(filter(None, remarks)))
 
     def warnings(self, sizes: Collection[InputSize]) -> Iterator[str]:

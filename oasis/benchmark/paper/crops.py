@@ -4,7 +4,6 @@ They are kept in OUT/crops, so that a figure can be drawn with other titles or m
 """
 
 import itertools
-import os
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -135,18 +134,15 @@ class Cutter:
             Image.fromarray(pixels).save(temporary, compress_level=1)
         return pixels
 
-    def _path(self, file: ClipFile) -> Path:
-        return Path(os.path.abspath(self.folder / file.path))  # without following links, as it was recorded
-
     def _exists(self, file: ClipFile) -> bool:
-        return bool(file.sha256) and hash_if_readable(self._path(file)) == file.sha256
+        return bool(file.sha256) and hash_if_readable(file.located(self.folder)) == file.sha256
 
     def _frames(self, clip: RecordedClip, file: ClipFile, numbers: Sequence[int]) -> Iterator[np.ndarray]:
         """Yield frames in the size of the output: the input enlarged by repetition, others cropped or padded."""
         length, height, width, scale = clip.size
         height, width = height * scale, width * scale
         mask = [number in numbers for number in range(length)]
-        for frame in frame_arrays(self._path(file), untagged=MATRICES.get(file.matrix or 0), mask=mask):
+        for frame in frame_arrays(file.located(self.folder), untagged=MATRICES.get(file.matrix or 0), mask=mask):
             part = (frame.repeat(scale, 0).repeat(scale, 1) if file is clip.lq else frame)[:height, :width]
             padding = (0, height - part.shape[0]), (0, width - part.shape[1]), (0, 0)
             yield np.pad(part, padding, mode="edge") if part.shape[:2] != (height, width) else part

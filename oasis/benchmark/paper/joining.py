@@ -9,7 +9,7 @@ from pathlib import Path
 
 import yaml
 
-from oasis.benchmark.experiment import storing
+from oasis.benchmark.experiment import paths, storing
 from oasis.benchmark.experiment.file import NAME, experiment_text
 from oasis.benchmark.experiment.record import ClipFile, RecordedClip, RecordedRow, RunRecord
 from oasis.benchmark.leaderboard import rows
@@ -252,8 +252,10 @@ def _record_of(joined: _Joined, sources: Sequence[_Source], added: Sequence[Mapp
 
 
 def _moved_clips(source: _Source, names: Mapping[str, str], out: Path) -> Iterator[tuple[str, str, RecordedClip]]:
+    move = paths.into(out)
+
     def moved(file: ClipFile) -> ClipFile:
-        return file._replace(path=os.path.relpath(source.folder / file.path, out))
+        return file if file.path.startswith("${") else file._replace(path=move(str(file.located(source.folder))))
 
     for dataset, clips in source.selection.record.clips.items():
         for name, clip in clips.items():

@@ -1,6 +1,5 @@
 """Describe a run in the record from which its tables and figures are drawn."""
 
-import os
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -11,6 +10,7 @@ from statistics import fmean
 import numpy as np
 
 from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.benchmark.experiment import paths
 from oasis.benchmark.experiment.record import (
     ClipFile,
     RecordedClip,
@@ -98,9 +98,10 @@ def _origins(method: Method) -> dict[str, str]:
 
 def recorded_clips(rows: Sequence[BenchRow], out: Path) -> dict[str, dict[str, RecordedClip]]:
     """Return the files of the clips that some rows have scored in full."""
+    move = paths.into(out)
 
     def file(path: Path, sha256: str = "", matrix: int | None = None) -> ClipFile:
-        return ClipFile(os.path.relpath(path, out), sha256 or hash_if_readable(path), matrix)
+        return ClipFile(move(str(path)), sha256 or hash_if_readable(path), matrix)
 
     clips = defaultdict[str, dict[str, RecordedClip]](dict)
     for row in rows:

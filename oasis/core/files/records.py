@@ -148,6 +148,8 @@ MAX_BYTES = 400_000_000
 """Maximum size of a text file: enough for a million scores, or for 40 layers of 40 heads on 200 clips."""
 MAX_DEPTH = 100
 """Maximum nesting of lists and mappings. The YAML library recurses in C, where a full stack ends the process."""
+MAX_REPEATED = 100_000
+"""The most values that the aliases of a YAML file stand for. Nested ones multiply."""
 
 
 def read_text(path: Path) -> str:
@@ -342,11 +344,21 @@ def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None
 
 
 def _load_yaml(text: str) -> Any:
-    depth = 0
-    for event in yaml.parse(text, SafeLoader):
-        depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
-        if depth > MAX_DEPTH:
+    opened: list[tuple[str | None, int]] = []  # the anchor of each open collection, and the values before it
+    sizes: dict[str | None, int] = {}
+    repeated = 0
+    for written, event in enumerate(yaml.parse(text, SafeLoader)):
+        if isinstance(event, yaml.CollectionStartEvent):
+            opened.append((event.anchor, written + repeated))
+        elif isinstance(event, yaml.CollectionEndEvent):
+            anchor, start = opened.pop()
+            sizes[anchor] = written + repeated - start
+        elif isinstance(event, yaml.AliasEvent):
+            repeated += sizes.get(event.anchor, 0)
+        if len(opened) > MAX_DEPTH:
             raise RecursionError
+        if repeated > MAX_REPEATED:
+            raise UserError(f"its aliases and merge keys repeat more than {MAX_REPEATED:,} values; use fewer")
     return yaml.load(text, _StrictYamlLoader)
 
 

@@ -46,6 +46,8 @@ _OASIS = os.path.normpath(os.path.join(_PROBE, os.pardir, os.pardir)) + os.sep
 _LIBRARY = os.path.dirname(os.__file__)
 _ZIPPED_LIBRARY = os.path.join(os.path.dirname(_LIBRARY), "python{}{}.zip".format(*sys.version_info))
 _STANDARD = (_LIBRARY + os.sep, _ZIPPED_LIBRARY, "<frozen ")
+_LOOKUP = re.compile(r"[ /](os|_collections_abc|posixpath)(\.py|>)$")
+"""The modules through which `os.environ.get`, `os.getenv` and `expandvars` look a variable up."""
 _MODULE_SEARCHES = ("importlib", "pkg_resources", "pkgutil")
 _WRITTEN_ARGUMENTS = {
     "os.link": (1,),
@@ -101,6 +103,12 @@ def package_of(path: str) -> str:
 def may_hide_variables(caller: str) -> bool:
     """Return whether code in a file that lists all variables may take settings from them. tqdm, for one, does not."""
     return bool(caller) and (not _is_in_package(caller) or "/pydantic" in caller)
+
+
+def is_read_by_own_code(callers: Iterable[str]) -> bool:
+    """Return whether the user's code names the variable that is read, given the calling files from the innermost."""
+    reader = next((name for name in callers if not (name.startswith(_STANDARD) and _LOOKUP.search(name))), None)
+    return reader is not None and not _is_installed(reader)
 
 
 def is_transparent(program: str) -> bool:
@@ -175,7 +183,7 @@ class _Observer:
             self._note("check", path)
 
     def read_variable(self, name: str) -> None:
-        self._note_name("variable", name)
+        self._note_name("own variable" if is_read_by_own_code(_calling_files()) else "variable", name)
 
     def list_variables(self) -> None:
         if may_hide_variables(_caller()):

@@ -25,22 +25,116 @@ VARIABLE = "the variable "
 PACKAGE = "the package "
 PROGRAM = "the program "
 ALL_VARIABLES = "the set of variables"
-_OF_SESSION = re.compile(
-    # terminals, shells and desktops
-    r"_|_.*|(OLD)?PWD|SHLVL|SHELL.*|HIST.*|PS[0-4]|PROMPT.*|LINES|COLUMNS|(G?PG_)?TTY|STY|WINDOW.*|MAIL|.*COLORS?"
-    r"|COLOR.*|.*TERM(INAL|INFO|CAP)?(_.*)?|(WAYLAND_)?DISPLAY|XAUTHORITY|DESKTOP_.*|.*SESSION.*|.*_P?PID|.*_SOCK(ET)?"
-    r"|(SSH|TMUX|ZELLIJ|XDG_(RUNTIME|SEAT|VTNR|ACTIVATION)|DBUS|VSCODE|GIT_ASKPASS|VTE|GNOME|KONSOLE|KITTY|ALACRITTY"
-    r"|WEZTERM|GHOSTTY|TILIX|TERMINATOR|WT|WSL|BYOBU|DIRENV|JPY|JUPYTER|MOTD|KRB5CCNAME|INVOCATION|JOURNAL)(_.*)?"
-    # jobs, and the machine that they get
-    r"|(SLURMD?|SRUN|SBATCH|PBS|LSB|LSF|SGE|PMIX?|OMPI|TORCHELASTIC|KUBERNETES|GITHUB|RUNNER|CI|RAY)_.*|.*JOB_?ID"
-    r"|JOB_NAME|HOST(NAME)?|MASTER_(ADDR|PORT)|TMP(DIR)?|TEMP|.*_VISIBLE_DEVICES|GPU_DEVICE_ORDINAL|.*_NUM_THREADS"
-    r"|.*_ALLOC_CONF|(LD_LIBRARY_|MAN|INFO)?PATH|(?i:.*_proxy)"
-    # what OASIS, its libraries and pytest set in this process
-    r"|OASIS_(PROBE|DEBUG)|KMP_.*|QT_QPA_.*|TORCHINDUCTOR_CACHE_DIR|CUDA_MODULE_LOADING|PYTEST_CURRENT_TEST"
+_NEVER_COUNTED = frozenset(
+    [
+        "CUDA_VISIBLE_DEVICES",
+        "HIP_VISIBLE_DEVICES",
+        "OMP_NUM_THREADS",
+        "MKL_NUM_THREADS",
+        "PYTORCH_CUDA_ALLOC_CONF",
+        "PATH",
+        "LD_LIBRARY_PATH",
+        "PWD",
+        "TMPDIR",
+        "HOSTNAME",
+        "MASTER_ADDR",
+        "MASTER_PORT",
+        "SLURM_JOB_ID",
+        "OASIS_PROBE",
+        "OASIS_DEBUG",
+    ]
 )
-"""Variables that tell where and when a run happens, and not what it computes."""
+"""The only variables that the user's own code can read by name without depending on them."""
+_OF_SESSION = _NEVER_COUNTED.union(
+    [
+        "OLDPWD",
+        "SHLVL",
+        "SHELL",
+        "PS1",
+        "PROMPT_COMMAND",
+        "HISTFILE",
+        "LINES",
+        "COLUMNS",
+        "TERM",
+        "TERMINFO",
+        "TERMCAP",
+        "COLORTERM",
+        "COLORFGBG",
+        "LS_COLORS",
+        "NO_COLOR",
+        "FORCE_COLOR",
+        "TTY",
+        "GPG_TTY",
+        "STY",
+        "WINDOW",
+        "WINDOWID",
+        "TMUX",
+        "DISPLAY",
+        "WAYLAND_DISPLAY",
+        "XAUTHORITY",
+        "SESSION_MANAGER",
+        "KRB5CCNAME",
+        "INVOCATION_ID",
+        "JOURNAL_STREAM",
+        "MOTD_SHOWN",
+        "JOB_ID",
+        "JOB_NAME",
+        "HOST",
+        "TMP",
+        "TEMP",
+        "MANPATH",
+        "GPU_DEVICE_ORDINAL",
+        "TORCHINDUCTOR_CACHE_DIR",
+        "CUDA_MODULE_LOADING",
+        "PYTEST_CURRENT_TEST",
+    ]
+)
+_SESSION_PREFIXES = tuple(
+    [
+        "_",
+        "TERM_",
+        "SSH_",
+        "TMUX_",
+        "ZELLIJ",
+        "XDG_SESSION_",
+        "XDG_RUNTIME_",
+        "DBUS_",
+        "VSCODE_",
+        "GIT_ASKPASS",
+        "GNOME_",
+        "KONSOLE_",
+        "KITTY_",
+        "ALACRITTY_",
+        "WEZTERM_",
+        "WT_",
+        "WSL_",
+        "DIRENV_",
+        "JPY_",
+        "JUPYTER_",
+        "SLURM",
+        "SRUN_",
+        "SBATCH_",
+        "PBS_",
+        "LSB_",
+        "LSF_",
+        "SGE_",
+        "PMI_",
+        "PMIX_",
+        "OMPI_",
+        "TORCHELASTIC_",
+        "KUBERNETES_",
+        "GITHUB_",
+        "RUNNER_",
+        "CI_",
+        "RAY_",
+        "KMP_",
+        "QT_QPA_",
+    ]
+)
+_SESSION_SUFFIXES = ("_PID", "_SOCK", "_SESSION_ID", "_VISIBLE_DEVICES", "_NUM_THREADS", "_ALLOC_CONF", "_PROXY")
+"""What terminals, schedulers and libraries set. It does not count where only a library or unobserved code reads it."""
 _SELECTS_SETTINGS = ("SLURM_ARRAY_TASK_ID", "PBS_ARRAY_INDEX", "SGE_TASK_ID", "LSB_JOBINDEX")
-"""Those of them that count if code reads them by name."""
+"""Those of them that a library may read for the user, as Hydra does."""
 _READ_NATIVELY = re.compile(r"PYTHON(PATH|HOME|HASHSEED|OPTIMIZE)|(PYTORCH|TORCH|CUBLAS|CUDNN|OPENCV|XLA)_.*")
 NATIVE_VARIABLES = "the set of variables that native libraries read"
 _CODE = (".py", ".so", ".json", ".yaml", ".yml")
@@ -48,9 +142,15 @@ _MAX_HASHED_LIBRARY = 2**24
 """Larger files of a package count by their size. They change only with a release, which changes its small files too."""
 
 
-def variables(names: Iterable[str]) -> set[str]:
-    """Return the dependencies of code that has read some variables by name."""
-    return {VARIABLE + name for name in names if name in _SELECTS_SETTINGS or not _OF_SESSION.fullmatch(name)}
+def variables(names: Iterable[str], *, by_library: bool = False) -> set[str]:
+    """Return the dependencies on variables that the user's own code, or else a library, has read by name."""
+    if by_library:
+        names = (name for name in names if name in _SELECTS_SETTINGS or not _is_of_session(name))
+    return {VARIABLE + name for name in names if name not in _NEVER_COUNTED}
+
+
+def _is_of_session(name: str) -> bool:
+    return name in _OF_SESSION or name.startswith(_SESSION_PREFIXES) or name.upper().endswith(_SESSION_SUFFIXES)
 
 
 def unobserved_variables(environment: Mapping[str, str], *, only_native: bool = False) -> set[str]:
@@ -60,7 +160,7 @@ def unobserved_variables(environment: Mapping[str, str], *, only_native: bool = 
 
 
 def _possibly_read(environment: Mapping[str, str], *, only_native: bool) -> list[str]:
-    names = (name for name in sorted(environment) if not _OF_SESSION.fullmatch(name))
+    names = (name for name in sorted(environment) if not _is_of_session(name))
     return [name for name in names if not only_native or _READ_NATIVELY.fullmatch(name)]
 
 

@@ -125,7 +125,7 @@ def _note_package(package: str) -> None:
 
 def _note_variable(name: str) -> None:
     if _reader(through_tracked=False):
-        _add(*dependencies.variables([name]))
+        _add(*dependencies.variables([name], by_library=not file_access.is_read_by_own_code(_calling_files())))
 
 
 def _note_all_variables() -> None:

@@ -1,9 +1,12 @@
 """The text of an experiment: what it means, what it refuses, and that it gives back the request that wrote it."""
 
 import dataclasses
+import itertools
 import os
+import re
 import shlex
 import shutil
+import warnings
 from pathlib import Path
 
 import pytest
@@ -12,12 +15,13 @@ from hypothesis import strategies as st
 from messages import assert_mentions, raises_about
 
 from oasis import ModelSpec, ScriptSpec
-from oasis.benchmark.entries import SETUP
+from oasis.benchmark.entries import SETUP, MethodEntry
 from oasis.benchmark.experiment import variables
 from oasis.benchmark.experiment.file import experiment_text, read_experiment
 from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.experiment.storing import StoredExperiment
 from oasis.benchmark.method_selection import with_all_methods
+from oasis.benchmark.request import BenchRequest
 from oasis.cli import bench as command
 from oasis.cli import main
 
@@ -58,6 +62,7 @@ def test_values_are_read_as_they_were_typed(project):
         ("version: 1\ndata: a\ndata: b", "data twice"),
         ("version: 3\nnew: 1", "line 1 version '3' update"),
         ("data: clips", "version missing"),
+        ("a0: &0 {a: 1}\n" + "".join(f"a{n + 1}: &{n + 1} {{<<: [*{n}, *{n}]}}\n" for n in range(40)), "aliases"),
         ("version: 2\ndatasets:\n- clips\n- {path: clips, titel: A}", "line 4 'titel' mean title"),
         ("version: 2\ndatasets:\n- {title: A}", "line 3 path"),
     ],
@@ -216,7 +221,75 @@ def test_another_machine_needs_the_variable_of_a_folder_or_an_option_in_its_plac
     assert Path("runs/bench/experiment.yaml").read_text() == text
 
 
-def test_the_value_of_a_variable_is_hidden_unless_it_cannot_be_a_secret(project):
-    plain = "STEPS=4 CUDA_VISIBLE_DEVICES=0,1 PYTORCH_ALLOC_CONF=a:True FILE=mine.py MODE={M}"
-    hidden = variables.Secrets().hidden_command(f"{plain} ACCESS=abcdef python mine.py")
-    assert hidden == f"{plain} ACCESS=${{ACCESS}} python mine.py"
+def test_a_run_outside_the_project_does_not_name_it(outside, monkeypatch):
+    out = outside.parent / "run"
+    first, _ = request_of(["--data", "clips", "--method", "A=mine.py:linear", "--out", str(out)], monkeypatch)
+    text, project = (out / "experiment.yaml").read_text(), Path.cwd()
+    assert project.parent.name not in text
+    os.chdir(out)
+    second, _ = request_of(["--config", "experiment.yaml"], monkeypatch)
+    assert (project / second.datasets[0].path).samefile(project / first.datasets[0].path)
+    assert (out / "experiment.yaml").read_text() == text
+
+
+def test_a_file_that_would_not_repeat_the_run_is_reported(project, monkeypatch):
+    monkeypatch.setattr(variables.Secrets, "hidden_model", lambda _, source: source.replace("8", "9"))
+    with pytest.warns(UserWarning, match="experiment.yaml.*methods"):
+        StoredExperiment.of(with_all_methods(BenchRequest(methods=[MethodEntry(source="mine.py:Net(dim=8)")])))
+
+
+ODD = st.text("aZ1 .,:=/'\"\\$#&;()é-", max_size=8)
+ARGUMENTS = st.lists(
+    st.one_of(
+        ODD.map(lambda text: [text]),
+        st.sampled_from(
+            [
+                ["MODE=sharp", "--revision", "3f9a1c77d2e04b6aa1f3c0de", "--cls-token", "learned", "--pass", "2"],
+                ["--prompt", "the ring bearer and his key: gold", "${NOT_SET}", "$HOME"],
+                ["--password", "@secret@", "--api-key=@secret@", "--user", "alice:@word@"],
+                ["-c", "a && TOKEN=@word@ b --token \"@word@\" > 'c d'", "X-Api-Key: @word@"],
+                ["@outside@/a.pth", "--in=@outside@/clips", "@project@/mine.py", "../up/a.py"],
+            ]
+        ),
+    ),
+    max_size=4,
+)
+KEYWORDS = st.dictionaries(
+    st.sampled_from(["dim", "cls_token", "mode", "weights_key", "config"]),
+    st.one_of(ODD, st.sampled_from([True, None, 8, (1, "a b"), {"a": 0.5}, "@outside@/a.yaml", "@project@/a.yaml"])),
+)
+FOLDERS = st.text("aZ1 .,:='$#&()é-", min_size=1, max_size=6).map(lambda name: f"nda{name}x")
+
+
+@settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(ARGUMENTS, KEYWORDS, FOLDERS, st.sampled_from(["hunter22", "it's a $ecret"]))
+def test_odd_commands_arguments_and_paths_are_read_back_as_they_were(
+    project, tmp_path_factory, monkeypatch, arguments, keywords, name, secret
+):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(project / "cache"))
+    shutil.rmtree("runs", ignore_errors=True)
+    outside = tmp_path_factory.mktemp("private") / name
+    (outside / "clips").mkdir(parents=True)
+    values = {"secret": secret, "word": "hunter33", "outside": str(outside), "project": str(project)}
+
+    def filled(value):
+        return re.sub(r"@(\w+)@", lambda match: values[match[1]], value) if isinstance(value, str) else value
+
+    words = ["MODE=sharp", "sh", "mine.py", "{input}", "{output}", *map(filled, itertools.chain(*arguments))]
+    listed = "".join(f"{keyword}={filled(value)!r}, " for keyword, value in keywords.items())
+    model = f"mine.py:Net({listed}api_key='hunter33')"
+    methods = [f"--method=A={shlex.join(words)}", f"--method=B={model}"]
+    with warnings.catch_warnings(action="error"):
+        first, _ = request_of([f"--data={outside}/clips", *methods, f"--method=C={outside}/clips"], monkeypatch)
+    text = Path("runs/bench/experiment.yaml").read_text()
+    assert not re.search("hunter|ecret|private|nda", text) and "MODE=sharp" in text
+    with monkeypatch.context() as patch:
+        hidden = variables.Secrets()
+        hidden.hidden_command(first.methods[0].source), hidden.hidden_model(model)
+        for variable, value in hidden.values.items():
+            patch.setenv(variable, value)
+        patch.setenv("MODE", "soft")
+        second, _ = request_of(["--config", "runs/bench/experiment.yaml"], monkeypatch)
+        command, code, outputs = (variables.expanded(one.source, is_command=one.is_command) for one in second.methods)
+    assert (shlex.split(command), code, outputs) == (words, model, f"{outside}/clips")
+    assert second.datasets == first.datasets and Path("runs/bench/experiment.yaml").read_text() == text
