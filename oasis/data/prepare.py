@@ -22,6 +22,7 @@ from tqdm import tqdm
 import oasis
 from oasis.core import files
 from oasis.core.files import records
+from oasis.core.runs import limits
 from oasis.core.runs.store import log_cached
 from oasis.data import builtin, clips
 from oasis.data.clips import PixelHash, hash_pixels
@@ -127,7 +128,11 @@ class _CleanClip:
             raise UserError(
                 f"{self.source} has {frames} frames of {width}x{height} pixels, but the recipe is for {needed}"
             )
-        return recipe, noise_seed, recipes.apply_recipe(recipe, _cropped_frames(self.source), noise_seed)
+        return (
+            recipe,
+            noise_seed,
+            recipes.apply_recipe(recipe, _cropped_frames(self.source), noise_seed, threads=_threads()),
+        )
 
 
 @dataclass(frozen=True)
@@ -210,8 +215,15 @@ class _PreparedFolder:
         files.write_text(self.out / RECORD_FILE, json.dumps(self.record | {"clips": clips}, indent=1) + "\n")
 
 
+def _threads() -> int:
+    """Return how many frames are decoded and downscaled at a time. A benchmark's jobs wait for them."""
+    return min(8, limits.available_cpus())
+
+
 def _cropped_frames(source: Source, keep_depth: bool = False) -> Iterator[Pixels]:
-    frames: Iterable[Pixels] = frame_arrays(source, keep_depth=keep_depth) if isinstance(source, Path) else source
+    frames: Iterable[Pixels] = (
+        frame_arrays(source, keep_depth=keep_depth, threads=_threads()) if isinstance(source, Path) else source
+    )
     for frame in frames:
         height, width, _ = frame.shape
         yield frame[: height - height % recipes.SCALE, : width - width % recipes.SCALE]

@@ -7,7 +7,7 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 import torch
@@ -15,7 +15,7 @@ import torch
 from oasis.core.runs import allocator
 from oasis.score import registry, workload
 from oasis.score.devices import torch_threads
-from oasis.score.metrics import costs, dover, groups
+from oasis.score.metrics import costs, groups
 from oasis.score.metrics.meter import Frame, NoScore, Setting
 
 CPU_SIZE = (256, 384)
@@ -47,6 +47,15 @@ class Speeds(dict[str, Speed]):
         speed = self.get(stem, GUESS)
         times = (outputs + 1) / 2 if outputs > 1 and costs.shared_bytes(metric, height, width) else outputs
         return times * (speed.per_clip + speed.per_pixel * count * height * width)
+
+
+@runtime_checkable
+class _InPasses(Protocol):
+    """A meter whose work is a number of similar passes at the end of a clip, as DOVER's is."""
+
+    passes: int
+
+    def run_pass(self) -> float: ...
 
 
 def timed_sizes(scored: Iterable[tuple[str, Size]], device: str) -> dict[str, Size]:
@@ -82,7 +91,7 @@ def _measure(metric: str, size: Size, device: str) -> Speed:
     first, *later = (partial(meter.add, *both) for both in frames)
     first()
     per_pixel = _warm_seconds(later, device) / (height * width)
-    if isinstance(meter, dover.DoverMeter | dover.FasterVqaMeter):
+    if isinstance(meter, _InPasses):
         return Speed(per_pixel, meter.passes * _warm_seconds([meter.run_pass] * 2, device))
     with contextlib.suppress(NoScore):
         meter.result()  # it may end a process

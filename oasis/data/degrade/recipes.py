@@ -14,6 +14,7 @@ from numpy import ndarray
 
 from oasis.core.files import records
 from oasis.core.files.records import Field
+from oasis.core.runs.threads import map_ahead
 from oasis.data.degrade import second_order, stages, strengths
 from oasis.data.degrade.second_order import VARIANTS, PipelineForm
 from oasis.data.degrade.stages import FILTERS, INTERPOLATIONS, KERNELS, Codec, Domain, StageObserver, ignore_stages
@@ -69,17 +70,22 @@ def draw_recipe(name: str, generator: np.random.Generator, frames: int, height: 
 
 
 def apply_recipe(
-    recipe: Mapping[str, Any], frames: Iterable[Pixels], seed: int, observe: StageObserver = ignore_stages
+    recipe: Mapping[str, Any],
+    frames: Iterable[Pixels],
+    seed: int,
+    observe: StageObserver = ignore_stages,
+    threads: int = 1,
 ) -> Iterator[UInt8[ndarray, "h/4 w/4 3"]]:
     """Yield the degraded frames of the clip for which a recipe was drawn.
 
     Equal arguments give equal bytes on any machine. `seed` is that of the noise; `observe` sees the frames after every
-    step. Raises ValueError if number or size of the frames differ from the recipe's.
+    step. So many `threads` apply a recipe of `FIXED`. Raises ValueError if number or size of the frames differ from the
+    recipe's.
     """
     name = recipe["name"]
     pixels = _check_clip_size(recipe, frames)
     if name in FIXED:
-        return observe({"op": name}, map(FIXED[name], pixels))
+        return observe({"op": name}, map_ahead(FIXED[name], pixels, threads))
     degrade_frames = second_order.degrade_frames if name in VARIANTS else strengths.degrade_frames
     return degrade_frames(recipe["drawn"], pixels, seed, observe)
 
