@@ -109,6 +109,12 @@ class ExactRedundancy:
         own_peak = f"its own kernels give a peak of {self.format_bytes(edits.peak_bytes)}"
         return f"{name}: {forecast.verdict}; {own_peak}. Name it first in --gpu to see its findings."
 
+    def edits_by_gpu(self) -> Iterator[tuple[str, str, Sequence[int], str]]:
+        """Yield each GPU that needs some findings: its title, their name and numbers, and the peak after them."""
+        for (forecast, _), edits in zip(self.estimates, self._edits, strict=True):
+            if edits.numbers:
+                yield forecast.gpu.title, _name_of(edits.numbers), edits.numbers, self.format_bytes(edits.peak_bytes)
+
     def on_peak(self) -> str:
         """Return where the peak is reached."""
         step = self.memory.peak.step
@@ -243,10 +249,13 @@ def _edits_to_fit(forecast: Forecast, memory: IdleMemory) -> _Edits:
     for number in sorted(chosen, key=lambda number: memory.findings[number - 1].bytes):
         others = [other for other in chosen if other != number]
         chosen = others if holds(peak_after(others)) else chosen
-    *first, last = map(str, chosen)
-    named = f"findings {', '.join(first)} and {last}" if first else f"finding {last}"
     peak = peak_after(chosen)
-    return _Edits(f"after {named}, with a peak of {format_bytes(peak, memory.peak_bytes)}", peak, chosen)
+    return _Edits(f"after {_name_of(chosen)}, with a peak of {format_bytes(peak, memory.peak_bytes)}", peak, chosen)
+
+
+def _name_of(numbers: Sequence[int]) -> str:
+    *first, last = map(str, numbers)
+    return f"findings {', '.join(first)} and {last}" if first else f"finding {last}"
 
 
 def _largest_shares(shares: Sequence[Share]) -> str:

@@ -77,9 +77,10 @@ EDITS = """
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize(("size", "verdict", "edit"), [(1, "finding 2", ""), (4, "findings 2 and 3", "del second")])
 def test_a_verdict_names_only_the_edits_that_it_needs_and_they_give_its_peak(size, verdict, edit, memory):
-    answer = memory(EDITS.format(4, "", size, ""))
+    answer = memory(EDITS.format(4, "", size, ""), "--out", "out")
     promised = re.search(rf"fits after {verdict}, with a peak of ([\d.]+ GiB)", answer)
     assert promised, answer
+    assert re.search(rf'(?s)id="edits".*>{verdict}<.*?{promised[1]}.*?</table>', Path("out/index.html").read_text())
     assert re.search(rf"(?s)holds {promised[1]}.*fits as it is", memory(EDITS.format(4, "del first", size, edit)))
 
 
