@@ -14,6 +14,7 @@ from typing import NamedTuple
 from oasis import cli
 from oasis.benchmark.entries import SETUP, DatasetEntry, MethodEntry
 from oasis.benchmark.options import Kind, kinds_of
+from oasis.benchmark.presentation import TableStyle
 from oasis.benchmark.request import BenchRequest
 from oasis.core import files
 from oasis.core.files.markdown import markdown_table
@@ -167,7 +168,9 @@ def experiment_sections() -> Iterator[str]:
 def _key_rows(kinds: Mapping[str, Kind], record: type, prefix: str = "") -> Iterator[tuple[str, str, str]]:
     defaults = {field.name: field.metadata.get("default") for field in fields(record)}
     for name, kind in kinds.items():
-        if kind.record:
+        if kind.record is TableStyle and name != "main":
+            yield _code(prefix + name), "the keys of `tables.main`", ""
+        elif kind.record:
             yield from _key_rows(kinds_of(kind.record), kind.record, f"{prefix}{name}.")
         else:
             default = defaults.get(name)

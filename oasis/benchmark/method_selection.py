@@ -100,12 +100,9 @@ def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None
 
 def with_added_methods_shown(request: BenchRequest, variants: Iterable[Variant]) -> BenchRequest:
     """Return a request whose main table, if it has a choice of methods, ends with those that were just added."""
-    main, first_added = request.tables.main, len(request.methods) - request.added_methods
-    if not main.methods:
-        return request
+    first_added = len(request.methods) - request.added_methods
     added = (variant.base_title for variant in variants if variant.entry >= first_added)
-    titles = tuple(dict.fromkeys([*main.methods, *added]))
-    return replace(request, tables=replace(request.tables, main=replace(main, methods=titles)))
+    return replace(request, tables=request.tables.showing(added))
 
 
 def _in_setting(entry: MethodEntry, setting: vary.Setting) -> MethodEntry:

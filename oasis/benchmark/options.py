@@ -38,12 +38,14 @@ class Kind:
         convert: Returns the value in its usual type, or raises TypeError or ValueError.
         parse: Reads the value from text, or raises ValueError or KeyError.
         record: The dataclass of a value that has options of its own.
+        each: That of each value in a mapping of names.
     """
 
     expected: str
     convert: Callable[[Any], Any]
     parse: Callable[[str], Any] = str
     record: type | None = None
+    each: type | None = None
 
     def checked(self, name: str, value: Any) -> Any:
         """Return a value in its usual type. Raises OptionError."""

@@ -29,7 +29,7 @@ def add(commands: Commands) -> None:
         [either]
         --check [PLACE...]  validate a new CARD.yaml and its SCORES.csv, or the whole folder if no path is given; writes
                             nothing
-        --compare A B       compare two methods clip by clip; writes nothing
+        --compare A B       compare two methods, named by their titles, clip by clip; writes nothing
         --stale             list generated files in --out that are out of date, and exit with 1 if there are any;
                             writes nothing
         [other locations]
@@ -54,11 +54,11 @@ def _report(args: argparse.Namespace) -> int:
     if args.check is not None:
         return _check(args.check, *folders)
     report_rows = rows.load(*folders)
+    selection = _selection(args, folder)
+    report_rows = selection.with_titles(report_rows) if selection else report_rows
     if args.compare:
         print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
         return 0
-    selection = _selection(args, folder)
-    report_rows = selection.with_titles(report_rows) if selection else report_rows
     if args.stale:
         return _print_stale_files(report_rows, out, frames)
     written = _write_all(args, report_rows, selection, folder)
@@ -94,7 +94,7 @@ def _write_all(args: argparse.Namespace, stored: "Rows", selection: "Selection |
 
 def _joined(args: argparse.Namespace) -> Path:
     """Join the folders in --out, and return that."""
-    from oasis.benchmark.paper.joining import join
+    from oasis.benchmark.joining.folders import join
 
     if (
         not args.out

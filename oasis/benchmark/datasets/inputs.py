@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 
 from oasis.benchmark.datasets.discovery import BUILTIN, DEFAULT_RECIPE, Dataset, InputSize
+from oasis.benchmark.leaderboard.conditions import FIRST_FRAMES
 from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.benchmark.store.output_files import OutputVersions
 from oasis.benchmark.store.store import ResultStore
@@ -142,7 +143,7 @@ class PreparedDataset:
         """A qualifier for the table's title, or "" if these are the published clips at full length."""
         length = "not at full length" if self._shortened() else ""
         if self.sizes != self.original.sizes:
-            length = f"first {self.limit} frames"
+            length = FIRST_FRAMES.format(self.limit)
         altered = "not the published videos" if self.original.altered_clips() else ""
         return ", ".join(filter(None, (length, altered)))
 

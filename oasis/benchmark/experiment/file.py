@@ -90,12 +90,19 @@ class _Reader:
         values = {}
         for name, (key, node) in pairs.items():
             if record := kinds[name].record:
-                inner = kinds_of(record)
-                values[name] = record(**self._values(self._pairs(node, name, inner), inner))
+                values[name] = self._record(record, name, node)
+            elif (record := kinds[name].each) and isinstance(node, yaml.MappingNode):
+                named = {str(word.value): self._record(record, str(word.value), item) for word, item in node.value}
+                with self._at(key):
+                    values[name] = kinds[name].checked(name, named)
             else:
                 with self._at(key):
                     values[name] = kinds[name].checked(name, kinds[name].from_text(_plain(node)))
         return values
+
+    def _record(self, record: type, name: str, node: yaml.Node) -> Any:
+        kinds = kinds_of(record)
+        return record(**self._values(self._pairs(node, name, kinds), kinds))
 
     def _datasets(self, node: yaml.Node) -> list[DatasetEntry]:
         kinds, entries = kinds_of(DatasetEntry), []

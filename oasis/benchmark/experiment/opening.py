@@ -63,8 +63,8 @@ def _overridden(
     """Return the request of a file with the options of these `names` from `given`, and its working directory."""
     stored, folder = read_experiment(path), path.parent
     record = RunRecord.load(folder) if path.name == NAME else None
-    if record and record.is_joined:
-        raise UserError(f"{path} only presents joined results; run one of the experiments that were joined")
+    if record and record.is_joined and not stored.methods:
+        raise UserError(f"{path} has no methods; join the folders of `oasis bench` again to get a file that runs")
     if record and "out" not in names:
         given = replace(given, out=folder)
     workdir = Path.cwd()

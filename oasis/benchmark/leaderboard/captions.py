@@ -107,10 +107,19 @@ def paper_caption(table: BoardTable, sources: Sequence[BoardTable]) -> str:
         table: The table that gets the caption.
         sources: The tables of the datasets that it shows. `notes_by_tables` has all their details.
     """
-    opening = table.title
-    if table in sources:
-        opening = f"Quantitative comparison on {textwrap.shorten(dataset_label(table), 60, placeholder=' ...')}"
-    sentences = [opening, *legend([table])]
+    return f"{opening(table, sources)}. {explanations(table)}".strip()
+
+
+def opening(table: BoardTable, sources: Sequence[BoardTable]) -> str:
+    """Return the first words of a caption. That of one of the `sources` names its dataset."""
+    if any(table.name == source.name for source in sources):
+        return f"Quantitative comparison on {textwrap.shorten(dataset_label(table), 60, placeholder=' ...')}"
+    return table.title
+
+
+def explanations(table: BoardTable) -> str:
+    """Return the sentences of a caption after its first."""
+    sentences = legend([table])
     if table.is_partial:
         sentences.append(f"{FRAGMENT}\N{NO-BREAK SPACE}Only part of the dataset")
     if any(line.is_reported for line in table.lines):

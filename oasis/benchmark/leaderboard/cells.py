@@ -43,6 +43,7 @@ class Column(NamedTuple):
     `measure` is None for columns that are not metrics, such as time. In a table of several datasets, `dataset` is the
     title of the column's own. `brief` follows the name in a paper's caption, as in "Runtime is per frame".
     A cost has a `basis`, and its `setting` is that in words, with the device and the precision.
+    One that `shares_cell` is printed in the cells of the column before it, as in "PSNR/SSIM".
     """
 
     name: str
@@ -54,6 +55,7 @@ class Column(NamedTuple):
     brief: str = ""
     setting: str = ""
     basis: Basis = Basis()
+    shares_cell: bool = False
 
     @property
     def head(self) -> str:
@@ -76,6 +78,16 @@ COSTS = {
     "memory": (Column("Memory (MiB)", "memory", "lower"), 2.0**20),
 }
 """The columns of costs, each with the unit in which it shows its values."""
+PSNR_TO_DENSE = "psnr_to_dense"
+OF_METHODS = {
+    "params": "parameters",
+    "flops": "flops",
+    "runtime": "time",
+    "memory": "memory",
+    "global_heads": "global_heads",
+    "attention_flops": "attention_flops",
+}
+"""The keys of the columns that describe a method whatever the dataset, by their names in an experiment."""
 
 
 class TableCell(NamedTuple):
@@ -149,6 +161,7 @@ class BoardTable:
         is_aside: Whether it is a fragment or a minor dataset, which is kept off the main page.
         remarks: How the methods were run and timed.
         ranks_reported_apart: Whether reported values compete only with each other, because the data differs.
+        methods_as: Whether methods are printed as "rows" or as "columns"; by default, see `is_transposed`.
     """
 
     name: str
@@ -164,6 +177,7 @@ class BoardTable:
     is_aside: bool = False
     remarks: tuple[str, ...] = ()
     ranks_reported_apart: bool = False
+    methods_as: str = ""
 
     @property
     def caption(self) -> list[str]:
@@ -187,9 +201,14 @@ class BoardTable:
         return [f"{' and '.join(names[setting])}: {setting}" for setting in names]
 
     @property
+    def other_means(self) -> list[str]:
+        """The sentences on the scores that are not the plain mean of their clips' values."""
+        return [f"{column.name} {column.brief}" for column in self.columns if column.measure and column.brief]
+
+    @property
     def is_transposed(self) -> bool:
-        """Whether it has several datasets. It is then printed with a row per metric and a column per method."""
-        return any(column.dataset for column in self.columns)
+        """Whether it is printed with a column per method, as it is by default if it has several datasets."""
+        return self.methods_as == "columns" if self.methods_as else any(column.dataset for column in self.columns)
 
     def cells_of(self, index: int) -> list[TableCell]:
         """Return the cells of one column."""

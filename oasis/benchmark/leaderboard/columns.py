@@ -31,7 +31,7 @@ WON_BY_BLUR = ("ewarp", "flicker")
 """Metric families that reward blur."""
 _NEVER_LEADING = (*WON_BY_BLUR, "clipiqa")
 """Families that never sort a table. Rounding pixels by one or two levels can reverse the order by CLIP-IQA."""
-_FOLDED = {"zero": "is the mean of the clips' absolute values", "one": "is 1 plus the clips' mean distance from 1"}
+FOLDED = {"zero": "is the mean of the clips' absolute values", "one": "is 1 plus the clips' mean distance from 1"}
 """What the mean of a metric with an ideal value is; see `Metric.folded`."""
 _FAMILIES = list(dict.fromkeys(name.partition("@")[0] for name in registry.METRICS))
 _DECIMALS = {"psnr": 2, "musiq": 2, "niqe": 2, "brisque": 2, "vmaf": 2, "ewarp": 2, "ewarp_excess": 2, "sharpness": 1}
@@ -92,8 +92,8 @@ def metric_columns(names: Collection[str], card: DatasetCard | None = None) -> l
         title = metric.title
         if counts[title] > 1:  # custom metrics with one name, or protocols without a variant
             title += f" [{metric.name.partition('@')[2]}]"
-        better = "lower" if metric.better in _FOLDED else metric.better
-        columns.append(Column(title, metric.name, better, measure=metric, brief=_FOLDED.get(metric.better, "")))
+        better = "lower" if metric.better in FOLDED else metric.better
+        columns.append(Column(title, metric.name, better, measure=metric, brief=FOLDED.get(metric.better, "")))
     return columns
 
 

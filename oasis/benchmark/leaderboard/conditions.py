@@ -8,6 +8,8 @@ from oasis.errors import UserError
 
 FIELD = "bench"
 FORMAT = 2
+FIRST_FRAMES = "first {} frames"
+"""How the `part` of clips starts that --limit has shortened."""
 _READERS: dict[object, Callable[[Any], Any]] = {
     str: str,
     float | None: lambda number: None if number is None else float(number),

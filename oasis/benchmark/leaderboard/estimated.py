@@ -34,13 +34,26 @@ class EstimatedDataset(ScoredDataset):
         return cells
 
     def _sign_of_lead(self, metric: str, best: Entry, others: list[Entry]) -> str:
-        """Return the mark of a lead. A method that the sample has hardly reached can leave it undecided, too."""
-        means = {method: mean for (name, method), mean in self._sampled.items() if name == metric}
-        leader = means.pop(best[0])
-        rivals = (mean for method, mean in means.items() if method not in self._failing)
-        if not all(leader.is_surely_better(rival, registry.find(metric)) for rival in rivals):
+        """Return the mark of a lead over the other ranked methods, as their comparisons have it."""
+        if not all(self._is_surely_better(metric, best[0], other) for other, _ in others):
             return UNDECIDED
         return super()._sign_of_lead(metric, best, others)
+
+    def _is_surely_better(self, metric: str, one: str, other: str) -> bool:
+        return self._sampled[metric, one].is_surely_better(self._sampled[metric, other], registry.find(metric))
+
+    def _possible_leaders(self) -> Iterator[str]:
+        """Yield the methods with too few clips for a rank, of which the sample does not show that they trail."""
+        metrics = defaultdict[str, list[str]](list)
+        for (metric, method), mean in self._sampled.items():
+            if mean.is_representative or method in self._failing:
+                continue
+            leaders = [entry[0] for entry, cell in self._marked_cells(metric).items() if cell.best]
+            if leaders and not self._is_surely_better(metric, leaders[0], method):
+                metrics[self._titles[method]].append(self.metric_titles[metric])
+        yield from grouped(
+            (title, f"Not ranked, but may lead in {', '.join(names)}") for title, names in metrics.items()
+        )
 
     def _missing_clips(self, method: str, metric: str) -> float:
         if (mean := self._sampled.get((metric, method))) is None:
@@ -51,7 +64,7 @@ class EstimatedDataset(ScoredDataset):
         """Yield the size of the sample, and the time that the methods without any value need."""
         if means := list(self._sampled.values()):
             warning = "; values of fewer clips are not comparable" if _is_uneven(means) else ""
-            yield f"Sample: {describe_sizes(means)}{warning}"
+            yield ". ".join([f"Sample: {describe_sizes(means)}{warning}", *self._possible_leaders()])
         reached = {method for _, method in self._sampled}
         needs: dict[str, str] = {}
         for (method, _, _), reason in self._reasons.items():

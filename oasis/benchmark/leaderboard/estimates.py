@@ -3,10 +3,11 @@
 The sampling error is the distance from the score of all frames of these clips. It is not the spread between clips.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from statistics import fmean
+from statistics import fmean, variance
 from typing import Any, Self
 
 import numpy as np
@@ -21,6 +22,9 @@ from oasis.score.sampling_error import Bound, ClipSample, sampling_error
 
 NOT_SAMPLED = "not in the sample"
 """How the `reason` of a clip starts that the sample has not reached."""
+TOO_NEAR = "too near its ideal value for this sample, whose noise would add to it; score more frames"
+MIN_ERRORS = 2
+"""How many standard errors of a clip an estimate must lie from its metric's ideal value."""
 
 
 @dataclass(frozen=True)
@@ -99,6 +103,30 @@ def sampled_means(scores: pd.DataFrame) -> dict[tuple[str, str, str], SampledMea
         if clips and not (part["status"] == "failed").any():
             means[str(dataset), str(metric), str(method)] = SampledMean(clips, len(part), str(metric))
     return means
+
+
+def without_biased_estimates(estimates: pd.DataFrame) -> pd.DataFrame:
+    """Return the rows of a file of estimates, without the values of a metric that is too near its ideal value.
+
+    Its score is a mean of distances, to which sampling noise only adds: noise alone gives 0.8 standard errors.
+    """
+    for metric, part in estimates[estimates["status"] == "ok"].groupby("measure", observed=True):
+        if _is_within_noise(part.to_dict("records"), str(metric)):
+            texts = {name: estimates[name].astype(str) for name in ("status", "reason")}
+            estimates = estimates.assign(**texts)
+            estimates.loc[part.index, ["status", "reason", "value"]] = ["unavailable", TOO_NEAR, math.nan]
+    return estimates
+
+
+def _is_within_noise(rows: Sequence[Mapping[Any, Any]], name: str) -> bool:
+    if not registry.is_metric(name) or (metric := registry.find(name)).better not in ("zero", "one"):
+        return False
+    clips = [(list(Estimate.parse_sample(row["sample"]).values()), int(row["population"])) for row in rows]
+    incomplete = [(values, frames) for values, frames in clips if len(values) < frames]
+    variances = [variance(values) * (1 / len(values) - 1 / frames) for values, frames in incomplete if len(values) > 1]
+    if not variances:  # single frames show their noise only by lying on both sides
+        return len({metric.folded(value) == value for values, _ in incomplete for value in values}) > 1
+    return bool(fmean(metric.badness(fmean(values)) for values, _ in clips) < MIN_ERRORS * math.sqrt(fmean(variances)))
 
 
 def _folded_sample(row: Mapping[Any, Any], metric: Metric) -> ClipSample:

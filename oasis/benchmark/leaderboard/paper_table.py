@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
-from oasis.benchmark.leaderboard import captions, datasets
-from oasis.benchmark.leaderboard.cells import COSTS, BoardTable, ColumnWithCells, Line
+from oasis.benchmark.leaderboard import captions
+from oasis.benchmark.leaderboard.arrangement import COST_NAMES, arranged
+from oasis.benchmark.leaderboard.cells import COSTS, BoardTable
 from oasis.benchmark.leaderboard.latex_table import Float, label_of, latex_file
 from oasis.benchmark.leaderboard.measured import measured_tables
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow, with_reported
@@ -15,8 +15,9 @@ from oasis.benchmark.leaderboard.text_table import text_board
 from oasis.core.pages.escaping import escape_markdown
 from oasis.core.pages.html import render_template
 
-SCORES, COSTS_NAME = "bench-scores", "bench-costs"
-"""The names of the two tables of several datasets, from which their LaTeX labels are made."""
+SCORES_TABLE = BoardTable(name="bench-scores", title="Quantitative comparison")
+COSTS_TABLE = BoardTable(name="bench-costs", title="Computational cost")
+"""The two tables of several datasets, before they are filled. Their LaTeX labels are made from their names."""
 
 
 def paper_tables(rows: Rows, *, order: Sequence[str] = (), reported: Sequence[ReportedRow] = ()) -> list[BoardTable]:
@@ -46,59 +47,30 @@ def printed_tables(tables: Sequence[BoardTable]) -> list[BoardTable]:
     """Return what a paper prints: the table of a single dataset, or else one of all scores and one of the costs."""
     if len(tables) < 2:
         return list(tables)
-    scores = [
-        (column._replace(dataset=captions.dataset_label(table)), cells)
-        for table in tables
-        for column, cells in _score_columns(table)
-    ]
-    main = BoardTable(
-        name=SCORES,
-        title="Quantitative comparison",
-        is_partial=any(table.is_partial for table in tables),
-        ranks_reported_apart=any(table.ranks_reported_apart for table in tables),
-    )
-    return [table for table in (main.filled_with(_all_lines(tables), scores), cost_table(tables)) if table.columns]
+    return [table for table in (score_table(tables), cost_table(tables)) if table.columns]
 
 
-def _score_columns(table: BoardTable) -> list[ColumnWithCells]:
-    return [(column, cells) for column, cells in table.columns_with_cells() if column.key not in COSTS]
+def score_table(tables: Sequence[BoardTable], columns: Sequence[str] = ()) -> BoardTable:
+    """Return the `arranged` table of some datasets. By default it has all scores, and for one dataset its costs."""
+    if len(tables) == 1:
+        return arranged(tables[0], tables, columns) if columns else tables[0]
+    return arranged(SCORES_TABLE, tables if columns else list(map(_without_costs, tables)), columns)
+
+
+def _without_costs(table: BoardTable) -> BoardTable:
+    columns = [(column, cells) for column, cells in table.columns_with_cells() if column.key not in COSTS]
+    return table.filled_with(table.lines_by_key(), columns)
 
 
 def cost_table(tables: Sequence[BoardTable]) -> BoardTable:
     """Return the costs of the methods of some datasets, without the reported methods that have none."""
-    filled = [column for key in COSTS for column in _cost_columns(tables, key)]
-    table = BoardTable(name=COSTS_NAME, title="Computational cost").filled_with(_all_lines(tables), filled)
-    lines = [line for line in table.lines if not line.is_reported or any(cell.text for cell in line.cells)]
-    return replace(table, lines=tuple(lines))
-
-
-def _cost_columns(tables: Sequence[BoardTable], key: str) -> list[ColumnWithCells]:
-    """Return one column of a cost, or one for each dataset if the cost or its protocol differs between them."""
-    filled = [
-        (table.dataset_title or datasets.title(table.name), column, cells)
-        for table in tables
-        for column, cells in table.columns_with_cells()
-        if column.key == key
-    ]
-    known = [(method, cell) for _, _, cells in filled for method, cell in cells.items() if cell.text]
-    texts = {(method, cell.text) for method, cell in known}
-    if len(texts) > len(dict(known)) or len({column.basis for _, column, _ in filled if column.note}) > 1:
-        return [(column._replace(name=f"{column.name} on {dataset}"), cells) for dataset, column, cells in filled]
-    fullest_first = sorted(filled, key=lambda entry: -sum(bool(cell.text) for cell in entry[2].values()))
-    return [(column, cells | dict(known)) for _, column, cells in fullest_first[:1]]
-
-
-def _all_lines(tables: Sequence[BoardTable]) -> dict[Any, Line]:
-    """Return the methods of all tables by their keys. Reported methods stay in front."""
-    fullest_first = sorted(tables, key=lambda table: -len(table.lines))
-    lines = {key: line for table in fullest_first for key, line in table.lines_by_key().items()}
-    return dict(sorted(lines.items(), key=lambda item: not item[1].is_reported))
+    return arranged(COSTS_TABLE, tables, COST_NAMES)
 
 
 def as_text(boards: Sequence[BoardTable]) -> str:
     """Return the tables of some datasets for a terminal. Several datasets share one table of costs."""
     if len(boards) > 1 and (costs := cost_table(boards)).columns:
-        boards = [*(table.filled_with(table.lines_by_key(), _score_columns(table)) for table in boards), costs]
+        boards = [*map(_without_costs, boards), costs]
     return "\n\n".join(map(text_board, boards))
 
 

@@ -1,8 +1,9 @@
 """Results copied from other papers, to be shown in a benchmark's table with their digits unchanged."""
 
+import math
 import re
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from pathlib import Path
@@ -20,7 +21,7 @@ from oasis.benchmark.leaderboard.cells import (
     TableCell,
     with_ranks,
 )
-from oasis.benchmark.leaderboard.columns import dataset_metrics, family, position
+from oasis.benchmark.leaderboard.columns import family, metrics_named, position
 from oasis.benchmark.leaderboard.latex_table import CITATION
 from oasis.core.files import records
 from oasis.core.files.cells import csv_of_rows
@@ -160,11 +161,20 @@ def _row(location: str, cells: dict[str, str], separator: str) -> ReportedRow:
             cell = f"{location}: {name} is {text!r}"
             cost = _cost_column(name)
             values[cost or name] = _read_cost(cell, text, name, cost, separator) if cost else _read_number(cell, text)
+            _check_range(cell, cost or name, float(values[cost or name]))
     if values and not method:
         raise UserError(f"{location}: the method has no name; give one in every row")
     is_summary = method.lower() in ("total", "sum", "average", "mean")
     seconds = float(values.pop(RUNTIME)) if RUNTIME in values else None
     return ReportedRow(**texts, values={} if is_summary else values, seconds=seconds)
+
+
+def _check_range(cell: str, name: str, value: float) -> None:
+    """Raise UserError for a value that a score file could not have either, or for a negative cost."""
+    metric = None if name == RUNTIME else _column_for(name).measure
+    low, high = metric.bounds if metric else (0, math.inf)
+    if not low <= value <= high:
+        raise UserError(f"{cell}, but must be between {low:g} and {high:g}; check its unit")
 
 
 def _read_number(cell: str, text: str) -> str:
@@ -205,7 +215,9 @@ def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
     measured, columns = table.lines_by_key(), table.columns_with_cells()
     for number, row in enumerate(matching):
         for name, text in row.values.items():
-            column, cells = _matching_column(_column_for(_by_protocol(name, table)), columns, measured)
+            if (found := find_column(name, table, columns)) is None:
+                columns.append(found := (_column_for(_by_protocol(name, table)), dict.fromkeys(measured, TableCell())))
+            column, cells = found
             cells[number] = _cell(column, text)
     is_apart = table.is_partial or any(_NOT_COMPARABLE in caveat for caveat in table.caveats)
     sources = "; ".join(dict.fromkeys(row.source for row in matching if row.source))
@@ -224,7 +236,7 @@ def _by_protocol(name: str, table: BoardTable) -> str:
     card = datasets.card_of(table.name)
     if card is None or card.task == "own" or all(family(column.key) != name for column in table.columns):
         return name
-    return next((metric for metric in dataset_metrics(card) if family(metric) == name), name)
+    return metrics_named(name, card)[0]
 
 
 def _cell(column: Column, text: str) -> TableCell:
@@ -241,11 +253,11 @@ def _ranked_again(cells: dict[Any, TableCell], column: Column) -> dict[Any, Tabl
     }
 
 
-def _matching_column(wanted: Column, columns: list[ColumnWithCells], measured: Iterable[Any]) -> ColumnWithCells:
-    """Return the column for a quantity of the file. A missing one is appended, empty for the `measured` methods."""
+def find_column(name: str, table: BoardTable, columns: Sequence[ColumnWithCells]) -> ColumnWithCells | None:
+    """Return which of the `columns` of a dataset's table a name stands for, or None."""
+    wanted = _column_for(_by_protocol(name, table))
     for column, cells in columns:
         skips_frames = column.measure is not None and registry.selects_frames(column.key)
-        if wanted.key == column.key or (wanted.key == family(column.key) and not skips_frames):
+        if column.key in (name, wanted.key) or (wanted.key == family(column.key) and not skips_frames):
             return column, cells
-    columns.append((wanted, dict.fromkeys(measured, TableCell())))
-    return columns[-1]
+    return None

@@ -17,7 +17,13 @@ import pandas as pd
 
 from oasis.benchmark.leaderboard import checks, datasets, legacy, statistics
 from oasis.benchmark.leaderboard.conditions import Conditions
-from oasis.benchmark.leaderboard.estimates import SampledMean, add_to_comparisons, add_to_summary, sampled_means
+from oasis.benchmark.leaderboard.estimates import (
+    SampledMean,
+    add_to_comparisons,
+    add_to_summary,
+    sampled_means,
+    without_biased_estimates,
+)
 from oasis.core import files
 from oasis.core.files import records, tables
 from oasis.core.files.tables import Estimate, Score
@@ -187,7 +193,7 @@ def _read_all_scores(
         part = part.assign(kind=kind, file=name)
         checks.check_score_file(name, part, fingerprint, cards)
         if row_type is Estimate:
-            part = part.assign(dataset=fingerprint["dataset"] + datasets.ESTIMATES)
+            part = without_biased_estimates(part).assign(dataset=fingerprint["dataset"] + datasets.ESTIMATES)
         conditions[name] = Conditions.of_fingerprint(fingerprint, name)
         if file := legacy.ScoreFile.of(fingerprint, is_estimate=row_type is Estimate):
             conditions[name], earlier[name] = legacy.upgraded(conditions[name], file), file

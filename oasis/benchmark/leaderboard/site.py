@@ -11,6 +11,7 @@ import pandas as pd
 
 from oasis.benchmark.leaderboard import tables
 from oasis.benchmark.leaderboard.cells import ARROWS, BoardTable, TableCell, fixed_decimals
+from oasis.benchmark.leaderboard.columns import FOLDED
 from oasis.benchmark.leaderboard.datasets import title
 from oasis.benchmark.leaderboard.measured import scored_datasets
 from oasis.benchmark.leaderboard.rows import Rows, costs_path
@@ -93,6 +94,7 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
             site=site,
             dataset=scored.title,
             titles=scored.metric_titles,
+            folded=FOLDED,
         )
         yield f"rows/{methods[str(method)]}/{datasets[str(dataset)]}.html", text
 

@@ -8,7 +8,7 @@ import pandas as pd
 
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.cells import TEST, fixed_decimals
-from oasis.benchmark.leaderboard.datasets import ESTIMATES, card_of
+from oasis.benchmark.leaderboard.datasets import ESTIMATES
 from oasis.benchmark.leaderboard.measured import scored_datasets
 from oasis.benchmark.leaderboard.rows import Rows
 from oasis.benchmark.leaderboard.statistics import why_no_winner
@@ -77,37 +77,39 @@ def compare_methods(rows: Rows, one: str, other: str) -> Iterator[str]:
     """
     method_names = list(rows.scores["method"].cat.categories)
     by_title = {rows.cards[name].title: name for name in method_names}
-    one, other = (name if name in method_names else by_title.get(name, name) for name in (one, other))
     for name in (one, other):
-        if name not in method_names:
-            scored = ", ".join(method_names) or "none"
+        if name not in (*method_names, *by_title):
+            scored = "; ".join(by_title) or "none"
             raise UserError(f"--compare: there are no scores for {name!r}. Methods with scores: {scored}")
+    one, other = (by_title.get(name, name) for name in (one, other))
     if one == other:
-        raise UserError(f"--compare needs two different methods, but both are {one!r}.")
+        raise UserError(f"--compare needs two different methods, but both are {rows.cards[one].title!r}.")
     comparisons = rows.comparisons
     first, second = sorted((one, other))
     comparisons = comparisons[(comparisons["method_a"] == first) & (comparisons["method_b"] == second)]
+    titles = rows.cards[one].title, rows.cards[other].title
     if comparisons.empty:
-        raise UserError(f"{one!r} and {other!r} share no metric on any dataset. Score both on the same dataset first.")
-    header = ("dataset", "metric", f"{first} - {second}", "95 % CI", "clips", "p", "better")
-    yield from tables.align_columns([header, *(_comparison_row(rows, row) for row in comparisons.to_dict("records"))])
+        raise UserError(f"{' and '.join(titles)} share no metric on any dataset. Score both on the same dataset first.")
+    header = ("dataset", "metric", " - ".join(titles), "95 % CI", "clips", "p", "better")
+    lines = (_comparison_row(rows, row, sign=1 if one == first else -1) for row in comparisons.to_dict("records"))
+    yield from tables.align_columns([header, *lines])
     test = f", with its confidence interval (CI) and the p of a {TEST}" if comparisons["p"].notna().any() else ""
     yield f"Mean difference over clips{test}."
 
 
-def _comparison_row(rows: Rows, row: dict[str, Any]) -> tuple[str, ...]:
-    dataset = row["dataset"]
-    if not card_of(dataset):
-        dataset = scored_datasets(rows)[dataset].title + ESTIMATES * dataset.endswith(ESTIMATES)
+def _comparison_row(rows: Rows, row: dict[str, Any], sign: int) -> tuple[str, ...]:
+    """Return the cells of a comparison. With a `sign` of -1, its difference is b - a."""
+    dataset = scored_datasets(rows)[row["dataset"]].title + ", estimated" * row["dataset"].endswith(ESTIMATES)
     metric = registry.find(row["measure"])
     digits = metric.digits
     if pd.isna(row["difference"]):
         reason = "not compared: incomplete, infinite, or another protocol"
         return (dataset, metric.title, "-", "-", str(row["n"]), "-", reason)
-    change = f"{row['difference'] + 0.0:+.{digits}f}"
-    bounds = "-" if pd.isna(row["low"]) else " .. ".join(fixed_decimals(row[end], digits) for end in ("low", "high"))
+    change = f"{sign * row['difference'] + 0.0:+.{digits}f}"
+    ends = sorted((sign * row["low"], sign * row["high"]))
+    bounds = "-" if pd.isna(row["low"]) else " .. ".join(fixed_decimals(end, digits) for end in ends)
     names = {
-        side: row[f"method_{side}"] + ("" if row[f"kind_{side}"] == "measured here" else " (others)")
+        side: rows.cards[row[f"method_{side}"]].title + ("" if row[f"kind_{side}"] == "measured here" else " (others)")
         for side in ("a", "b")
     }
     winner = names.get(row["better"]) or why_no_winner(row["difference"], row["p"])

@@ -41,8 +41,8 @@ _Texts = list[list[str]]
 def text_board(table: BoardTable, width: int | None = None) -> str:
     """Return a table above its warnings and its best methods. By default it fits the width of the terminal."""
     width = max(width or shutil.get_terminal_size((DEFAULT_WIDTH, 0)).columns, 40)
-    corner, heads, rows = grid_of(table)
-    texts = [[*corner, *heads], *([*row.labels, *(cell.text or "-" for cell in row.cells)] for row in rows)]
+    corner, heads, rows, _ = grid_of(table)
+    texts = [[*corner, *heads], *([*row.labels, *(cell.text or "-" for (cell,) in row.cells)] for row in rows)]
     prose = min(width, DEFAULT_WIDTH)
     notes = (line for note in _notes(table) for line in textwrap.wrap(f"{note}.", prose, break_on_hyphens=False))
     lines = [*textwrap.wrap(table.title, prose), *_fitted(texts, width), *_fitted_caption(table, prose), *notes]
@@ -115,6 +115,7 @@ def _notes(table: BoardTable) -> Iterator[str]:
             yield f"{start}: {'; '.join(titles)}"
     if meanings := [text for sign, text in _NUMBERS.items() if any(sign in cell.text for _, _, cell in cells)]:
         yield ". ".join(meanings)
+    yield from table.other_means
     yield from table.cost_settings
 
 

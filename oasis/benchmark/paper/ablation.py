@@ -9,9 +9,11 @@ from typing import NamedTuple
 
 from oasis.benchmark.experiment.record import RecordedRow
 from oasis.benchmark.leaderboard import captions, datasets, paper_table
+from oasis.benchmark.leaderboard.arrangement import SETTING, arranged
 from oasis.benchmark.leaderboard.cells import (
     COSTS,
     NOT_SIGNIFICANT,
+    PSNR_TO_DENSE,
     UNDECIDED,
     UNTESTED,
     BoardTable,
@@ -21,9 +23,10 @@ from oasis.benchmark.leaderboard.cells import (
     fixed_decimals,
     legend,
 )
-from oasis.benchmark.leaderboard.latex_table import Float, label_of, latex_file
+from oasis.benchmark.leaderboard.latex_table import Float, latex_file, part_count
 from oasis.benchmark.leaderboard.table_csv import COST_COLUMNS
 from oasis.benchmark.paper.contents import Paper
+from oasis.benchmark.paper.styling import caption_of, chosen_boards
 from oasis.core.files import cells
 from oasis.core.runs.formatting import counted
 
@@ -31,7 +34,7 @@ RANDOM = "random"
 _ROUTING_COLUMNS = (
     Column("Global heads (%)", "global_heads"),
     Column("Attention FLOPs (%)", "attention_flops", "lower"),
-    Column("PSNR to dense", "psnr_to_dense", "higher"),
+    Column("PSNR to dense", PSNR_TO_DENSE, "higher"),
 )
 _LEADS = {ord(mark): None for mark in (NOT_SIGNIFICANT, UNDECIDED, UNTESTED)}
 
@@ -88,7 +91,8 @@ def _ablation(paper: Paper, board: BoardTable, rows: Sequence[RecordedRow]) -> A
     scored = {line.method: line for line in board.lines}
     rows = [row for row in rows if row.name in scored]
     has_routings = not all(row.is_dense for row in rows)
-    measured = [column for column in board.columns if column.measure or column.key in ("flops", "time")]
+    is_chosen = bool(paper.request.tables.ablation.columns)
+    measured = [column for column in board.columns if is_chosen or column.measure or column.key in ("flops", "time")]
     errors = paper.selection.record.errors.get(board.name.removesuffix(datasets.ESTIMATES), {})
     routed = {row.group for row in rows if not row.is_dense}
     columns = [*(_ROUTING_COLUMNS if has_routings else ()), *measured]
@@ -154,54 +158,73 @@ def _cell(spread: Spread, column: Column) -> TableCell:
     return spread.cell._replace(text=f"{mean} ± {deviation}".replace("-", "\N{MINUS SIGN}"))
 
 
-def _printed(paper: Paper, ablation: Ablation, label: str) -> Float:
-    """Return the table of an ablation with its captions."""
-    dataset = captions.dataset_label(ablation.board)
-    opening = paper.request.tables.ablation.caption.strip().rstrip(".")
+def _board(ablation: Ablation, cell: Callable[[Spread, Column], TableCell]) -> BoardTable:
+    """Return the table of one dataset. `cell` formats its values."""
+    lines = []
+    for line in ablation.lines:
+        setting = (line.row.setting.get(name) for name in ablation.names)
+        texts = [TableCell("off" if value == "" else value or "") for value in setting]
+        values = [cell(line.values[column.key], column) for column in ablation.columns]
+        lines.append(Line(line.row.name, line.title, "", line.row.group, (*texts, *values)))
+    columns = (*(Column(name, SETTING + name) for name in ablation.names), *ablation.columns)
+    return replace(ablation.board, columns=columns, lines=tuple(lines))
 
-    def table_of(cell: Callable[[Spread, Column], TableCell]) -> BoardTable:
-        lines = []
-        for line in ablation.lines:
-            setting = (line.row.setting.get(name) for name in ablation.names)
-            texts = [TableCell("off" if value == "" else value or "") for value in setting]
-            values = [cell(line.values[column.key], column) for column in ablation.columns]
-            lines.append(Line(line.row.name, line.title, "", line.row.group, (*texts, *values)))
-        columns = (*map(Column, ablation.names), *ablation.columns)
-        return replace(ablation.board, title=f"{opening or 'Ablation'}: {dataset}", columns=columns, lines=tuple(lines))
 
+def boards_of(found: Sequence[Ablation]) -> list[BoardTable]:
+    """Return the table of each dataset."""
+    return [_board(ablation, _cell) for ablation in found]
+
+
+def _printed(paper: Paper, found: Sequence[Ablation]) -> tuple[Float, str]:
+    """Return the table of all datasets, and its caption as plain text.
+
+    Unless the author chose, its methods are rows, or columns if LaTeX then needs fewer floats.
+    """
+    style = paper.request.tables.ablation
+    boards = chosen_boards(boards_of(found), style)
+    title = f"Ablation: {captions.dataset_label(boards[0])}" if len(boards) == 1 else "Ablation"
+    table = arranged(BoardTable(name="ablation", title=title), boards, style.columns)
+    key_columns = sum(column.key.startswith(SETTING) for column in table.columns)
+    orientations = [replace(table, methods_as=one) for one in ("rows", "columns") if style.methods_as in ("", one)]
+    table = min(orientations, key=lambda one: part_count(one, key_columns))
     # The legend would take the ± of the controls for a sampling bound.
-    without_spreads = table_of(lambda spread, _: spread.cell)
-    caption = ". ".join([captions.paper_caption(without_spreads, []).removesuffix("."), *_explanations(ablation)])
-    marks = [*legend([without_spreads]), *_about_controls(ablation)]
-    return Float(table_of(_cell), f"{caption}.", [label], len(ablation.names), marks)
+    plain = {ablation.board.name: _board(ablation, lambda spread, _: spread.cell) for ablation in found}
+    without_spreads = arranged(table, [plain[board.name] for board in boards], style.columns)
+    controls = _about_controls(found, table)
+    sentences = [f"{sentence}." for sentence in (*_explanations(table), *controls)]
+    if len(boards) == 1 and (style.caption or style.latex_caption):
+        sentences.insert(0, f"Scored on {captions.dataset_label(boards[0])}.")
+    caption = caption_of(title, style, " ".join([captions.explanations(without_spreads), *sentences]).strip())
+    marks = [*legend([without_spreads]), *controls]
+    return Float(table, caption.latex, [paper.label("ablation")], key_columns, marks), caption.text
 
 
-def _explanations(ablation: Ablation) -> Iterator[str]:
-    if _ROUTING_COLUMNS[0] in ablation.columns:
+def _explanations(table: BoardTable) -> Iterator[str]:
+    keys = {column.key for column in table.columns}
+    if "attention_flops" in keys:
         yield "Attention FLOPs are relative to dense attention, on the profiled token grid"
+    if PSNR_TO_DENSE in keys:
         yield "PSNR to dense, in dB, compares with the dense output in RGB, over all clips"
-    yield from _about_controls(ablation)
 
 
-def _about_controls(ablation: Ablation) -> Iterator[str]:
-    if controls := max(line.controls for line in ablation.lines):
-        spread = "the mean ± standard deviation of " if controls > 1 else ""
-        yield f"Rows named {RANDOM} have {spread}{counted(controls, 'random routing')} with the cost of the row above"
+def _about_controls(found: Sequence[Ablation], table: BoardTable) -> list[str]:
+    if not (controls := max(line.controls for ablation in found for line in ablation.lines)):
+        return []
+    spread = "the mean ± standard deviation of " if controls > 1 else ""
+    lines, partner = ("Columns", "column before") if table.is_transposed else ("Rows", "row above")
+    return [f"{lines} named {RANDOM} have {spread}{counted(controls, 'random routing')} with the cost of the {partner}"]
 
 
 def ablation_files(paper: Paper, found: Sequence[Ablation]) -> dict[str, str]:
     """Return the text of ablation.csv, .tex and .md, by their names."""
     if not found:
         return {}
-    label = paper.label("ablation")
-    labels = [label, *(f"{label}-{label_of(ablation.board.name).removeprefix('tab:')}" for ablation in found[1:])]
-    floats = [_printed(paper, ablation, label) for ablation, label in zip(found, labels, strict=True)]
-    printed = [(one.table, one.caption) for one in floats]
+    printed, caption = _printed(paper, found)
     notes = captions.notes_by_tables([ablation.board for ablation in found])
     return {
         "ablation.csv": _as_csv(found),
-        "ablation.tex": latex_file(floats, notes),
-        "ablation.md": paper_table.markdown_file(printed, notes),
+        "ablation.tex": latex_file([printed], notes),
+        "ablation.md": paper_table.markdown_file([(printed.table, caption)], notes),
     }
 
 

@@ -1,6 +1,7 @@
 """What a paper shows of a run: which methods, in which order, under which titles and with which citations."""
 
 import re
+import warnings
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -12,6 +13,7 @@ from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow
 from oasis.benchmark.leaderboard.rows import Rows
 from oasis.benchmark.request import BenchRequest
+from oasis.core.runs.formatting import list_names
 from oasis.errors import UserError, suggest_word
 
 
@@ -41,7 +43,13 @@ class Selection:
             if entry.title not in ("", earlier):
                 own = list(_retitled(own, earlier, entry.title))
             rows += [replace(row, cite=entry.cite) for row in own]
-        return rows
+        return [*rows, *(row for row in self.record.rows if row.entry is None)]
+
+    def entry_of(self, row: RecordedRow) -> int | None:
+        """Return the index of a row's method in the experiment, or None if it has none."""
+        if row.entry is None or not (self.request.methods and self.record.entries):
+            return None
+        return self._recorded_indices().index(row.entry)
 
     def _recorded_indices(self) -> list[int]:
         """Return where the record has each method. Titles tell apart only those that are otherwise the same."""
@@ -104,10 +112,18 @@ class Selection:
         return list(measured.values()), reported
 
     def check(self, shown: Mapping[str, str] | None = None) -> None:
-        """Raise UserError if a table or the figures name a method that the experiment lacks."""
-        for name, style in vars(self.request.tables).items():
-            self.chosen(style.methods, f"tables.{name}", shown)
+        """Raise UserError if a table or the figures name an unknown method. Warn of reported ones in no table."""
+        left_out = dict.fromkeys(row.method for row in self.reported)
+        for name, style in self.request.tables.by_name.items():
+            _, reported = self.chosen(style.methods, f"tables.{name}", shown)
+            for row in reported if style.methods or name == "main" else ():
+                left_out.pop(row.method, None)
         self.chosen(self.request.figures.methods, "figures", shown)
+        if left_out:
+            advice = "add them to tables.main.methods"
+            warnings.warn(
+                f"the reported results of {list_names(list(left_out))} are in no table; {advice}", stacklevel=2
+            )
 
 
 def _retitled(rows: Sequence[RecordedRow], earlier: str, title: str) -> Iterator[RecordedRow]:
@@ -186,8 +202,8 @@ class Paper:
         return self.boards(*self.chosen((), ""))
 
     def label(self, table: str) -> str:
-        """Return the LaTeX label of "main", "costs" or "ablation"."""
-        return getattr(self.request.tables, table).label or f"tab:{self.request.name}-{table}"
+        """Return the LaTeX label of a table, by its name."""
+        return self.request.tables.by_name[table].label or f"tab:{self.request.name}-{table}"
 
 
 def _of_methods(rows: Rows, names: Collection[str]) -> Rows:

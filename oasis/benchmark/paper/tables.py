@@ -1,13 +1,15 @@
-"""The main table and the table of costs, together and in files of their own."""
+"""The main table, the table of costs and the author's further tables, together and in files of their own."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from oasis.benchmark.leaderboard import captions, paper_table, table_csv
+from oasis.benchmark.leaderboard.arrangement import COST_NAMES, arranged
 from oasis.benchmark.leaderboard.cells import BoardTable
 from oasis.benchmark.leaderboard.latex_table import Float, label_of, latex_file
 from oasis.benchmark.paper.contents import Paper
+from oasis.benchmark.paper.styling import Caption, caption_of, chosen_boards
 
 
 class _Printed(NamedTuple):
@@ -15,47 +17,55 @@ class _Printed(NamedTuple):
 
     name: str
     table: BoardTable
-    caption: str
+    caption: Caption
     boards: Sequence[BoardTable]
 
 
 def _printed(paper: Paper) -> list[_Printed]:
-    """Return the main table, and that of the costs if any is known."""
-    styles = paper.request.tables
-    main = paper.main_boards
-    of_costs = paper.boards(*paper.chosen(styles.costs.methods, "tables.costs"))
-    tables = [("main", table, main) for table in paper_table.printed_tables(main)[:1]]
-    if (costs := paper_table.cost_table(of_costs)).columns:
-        tables.append(("costs", costs, of_costs))
-    return [
-        _Printed(name, table, _caption(table, boards, getattr(styles, name).caption), boards)
-        for name, table, boards in tables
-    ]
-
-
-def _caption(table: BoardTable, boards: Sequence[BoardTable], opening: str) -> str:
-    """Return a caption that begins with the user's words, if there are any. It always explains the marks."""
-    return captions.paper_caption(replace(table, title=opening.strip().rstrip(".")) if opening else table, boards)
+    """Return the tables that have any column."""
+    printed = []
+    for name, style in paper.request.tables.by_name.items():
+        if name == "ablation":
+            continue
+        boards = chosen_boards(paper.boards(*paper.chosen(style.methods, f"tables.{name}")), style)
+        if name == "costs":
+            table = arranged(paper_table.COSTS_TABLE, boards, style.columns or COST_NAMES)
+        else:
+            table = paper_table.score_table(boards, style.columns)
+        if table.columns:
+            table = replace(table, methods_as=style.methods_as)
+            caption = caption_of(captions.opening(table, boards), style, captions.explanations(table))
+            printed.append(_Printed(name, table, caption, boards))
+    return printed
 
 
 def _together(paper: Paper) -> list[_Printed]:
-    """Return the tables of table.tex and table.md. With one dataset, the main table has the costs too."""
-    return _printed(paper)[: 1 if len(paper.main_boards) == 1 else None]
+    """Return the tables of table.tex and table.md: all, but that of the costs only if the main table lacks some."""
+    printed = _printed(paper)
+    keys = {one.name: {column.key for column in one.table.columns} for one in printed}
+    return [one for one in printed if one.name != "costs" or not keys["costs"] <= keys.get("main", set())]
+
+
+def _notes(printed: Sequence[_Printed]) -> dict[str, list[str]]:
+    boards = {board.name: board for one in reversed(printed) for board in one.boards}
+    order = dict.fromkeys(board.name for one in printed for board in one.boards)
+    return captions.notes_by_tables([boards[name] for name in order])
 
 
 def as_latex(paper: Paper) -> str:
     """Return table.tex. Its tables also answer to the labels of their datasets, unless an earlier table has these."""
-    floats = []
-    for name, table, caption, boards in _together(paper):
-        aliases = [table.name, *(board.name for board in boards if name == "main")]
-        floats.append(Float(table, caption, [paper.label(name), *map(label_of, dict.fromkeys(aliases))]))
-    return latex_file(floats, captions.notes_by_tables(paper.main_boards), citations=paper.citations)
+    printed, floats = _together(paper), []
+    for name, table, caption, boards in printed:
+        aliases = {"main": [table.name, *(board.name for board in boards)], "costs": [table.name]}.get(name, [])
+        floats.append(Float(table, caption.latex, [paper.label(name), *map(label_of, dict.fromkeys(aliases))]))
+    return latex_file(floats, _notes(printed) or captions.notes_by_tables(paper.main_boards), citations=paper.citations)
 
 
 def as_markdown(paper: Paper) -> str:
     """Return table.md."""
-    captioned = [(printed.table, printed.caption) for printed in _together(paper)]
-    return paper_table.markdown_file(captioned, captions.notes_by_tables(paper.main_boards))
+    printed = _together(paper)
+    captioned = [(one.table, one.caption.text) for one in printed]
+    return paper_table.markdown_file(captioned, _notes(printed) or captions.notes_by_tables(paper.main_boards))
 
 
 def as_csv(paper: Paper) -> str:
@@ -85,6 +95,6 @@ def table_files(paper: Paper) -> dict[str, str]:
     """Return the text of each file, by its path in the folder."""
     texts = {f"table{suffix}": write(paper) for suffix, write in WRITERS.items()}
     for name, table, caption, boards in _printed(paper):
-        alone = [Float(table, caption, [paper.label(name)])]
+        alone = [Float(table, caption.latex, [paper.label(name)])]
         texts[f"tables/{name}.tex"] = latex_file(alone, captions.notes_by_tables(boards), citations=paper.citations)
     return texts

@@ -8,9 +8,14 @@ _MATH = r"""
     αalpha βbeta γgamma δdelta εvarepsilon ζzeta ηeta θtheta ιiota κkappa λlambda μmu νnu ξxi πpi ρrho ςvarsigma σsigma
     τtau υupsilon φvarphi χchi ψpsi ωomega ΓGamma ΔDelta ΘTheta ΛLambda ΞXi ΠPi ΣSigma ΥUpsilon ΦPhi ΨPsi ΩOmega
     ϵepsilon ϕphi ∆Delta ℓell ×times ÷div ·cdot •bullet ★star ⋆star ∗ast ≠neq ∼sim ←leftarrow ↔leftrightarrow
-    ∇nabla √surd ♯sharp
+    ∇nabla √surd ✓surd ✔surd ✗times ✘times ♯sharp
 """
 """Symbols, each followed by its command in math mode."""
+_T1 = r"""
+    Ąk{A} ąk{a} Ęk{E} ęk{e} Įk{I} įk{i} Ųk{U} ųk{u} ÐDH ðdh ĐDJ đdj ÞTH þth ŊNG ŋng
+    «guillemotleft »guillemotright ‹guilsinglleft ›guilsinglright „quotedblbase ‚quotesinglbase
+"""
+"""Characters that need the font encoding T1, each followed by its command."""
 LATEX_CHARACTERS = {
     **{char: f"\\{char}" for char in "{}&#_%"},
     "$": r"{\char36}",  # \$ may come from a bitmap font
@@ -50,7 +55,7 @@ LATEX_CHARACTERS = {
     **dict(zip("‒–—―‘’ʼ“”", ("--", "--", "---", "---", "{`}", "{'}", "{'}", "{``}", "{''}"), strict=True)),
     **dict(zip("ΑΒΕΖΗΙΚΜΝΟΡΤΧο", "ABEZHIKMNOPTXo", strict=True)),
     **{char: char for char in "ßÆæŒœØøŁłı¡¿©®£"},
-    **{char: rf"{{\fontencoding{{T1}}\selectfont {char}}}" for char in "ĄąĘęĮįŲųÐðĐđÞþŊŋ«»‹›„‚"},
+    **{pair[0]: rf"{{\fontencoding{{T1}}\selectfont\{pair[1:]}}}" for pair in _T1.split()},
     **{pair[0]: f"$\\{pair[1:]}$" for pair in _MATH.split()},
 }
 _ACCENTS = {
@@ -69,10 +74,29 @@ def escape_markdown(text: object) -> str:
 
 
 def escape_latex(text: object) -> str:
-    """Escape a text for one line of LaTeX; characters that pdfLaTeX has no font for become their code points."""
+    """Escape a text for one line of LaTeX.
+
+    A text with letters that pdfLaTeX lacks keeps its letters and their punctuation, and needs a `unicode_font`.
+    Control characters, and pictures such as emoji, become their code points.
+    """
     line = re.sub(r"[^\S\N{NO-BREAK SPACE}]+", " ", unicodedata.normalize("NFC", str(text)))
+    kept = set(filter(_is_script, line)) if unicode_font(line) else set()
     parts = re.split(r"(?<=[-–—])(?=[-–—])", line)  # two hyphens would become a dash
-    return "{}".join("".join(map(_latex_character, part)) for part in parts)
+    return "{}".join("".join(char if char in kept else _latex_character(char) for char in part) for part in parts)
+
+
+def unicode_font(text: str) -> str:
+    """Return a common font for the letters of a text that pdfLaTeX cannot print, or "" if it has none."""
+    letters = [char for char in set(text) if char.isalpha() and "U+" in _latex_character(char)]
+    if any(unicodedata.east_asian_width(char) in "WH" for char in letters):
+        return "Noto Serif CJK SC"
+    return "DejaVu Sans" if letters else ""
+
+
+def _is_script(char: str) -> bool:
+    """Return whether a character is a letter, a mark, a digit or punctuation that belongs to a script beyond ASCII."""
+    is_symbol = char < "À" or "\u2000" <= char < "\u2c00"
+    return unicodedata.category(char)[0] in "LMNP" and not is_symbol
 
 
 def _latex_character(char: str) -> str:

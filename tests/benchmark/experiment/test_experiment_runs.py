@@ -231,7 +231,9 @@ def test_two_runs_join_in_one_table_with_one_row_for_what_reproduced(capsys):
     with open("both/table.csv") as file:
         assert ("Sharp", "ssim") in {(row["method"], row["measure"]) for row in csv.DictReader(file)}
     assert main(["report", "--folder", "ann", "--folder", "bob", "--out", "ann"]) == 2
-    assert main(["bench", "--config", "both/experiment.yaml"]) == 2
+    joined = lines("both/table.md")
+    run("bench --config both/experiment.yaml --workers 1")
+    assert lines("both/table.md") == joined
 
 
 @pytest.mark.parametrize(

@@ -256,6 +256,30 @@ def test_the_viewer_leads_to_the_scores_of_its_clip_and_back_restores_the_page(p
     assert page.inner_text("h1").startswith("Star on UDM10") and page.inner_text("tr:target th") == "archwall"
 
 
+def test_back_restores_the_zoom_and_the_position(page) -> None:
+    def shown() -> list[object]:
+        return [page.inner_text("#zoom-text"), page.locator("#pane-a img").bounding_box(), page.evaluate("scrollY")]
+
+    page.get_by_text("Scores per clip and paired comparison").click()
+    for key in ("+", "+", "ArrowRight"):
+        page.locator("#stage").press(key)
+    page.locator("#view-scores a").first.scroll_into_view_if_needed()
+    before = shown()
+    page.locator("#view-scores a").first.click()
+    page.wait_for_url("**/rows/**")
+    page.go_back()
+    assert shown() == before and before[0] == "2.3x"
+
+
+def test_plots_and_comparison_name_their_dataset_and_follow_its_table(page) -> None:
+    page.get_by_text("Scores per clip and paired comparison").click()
+    for title in ("toy's <set>", "UDM10"):
+        page.get_by_role("tab", name=title).click()
+        until(page, f"document.querySelector('#pair-table caption').textContent.includes({title!r})")
+        assert title in page.inner_text("#strips figcaption")
+    assert page.locator("#plots").bounding_box()["y"] < page.locator("#stage").bounding_box()["y"]
+
+
 def test_rows_that_are_not_comparable_stay_last(page, tmp_path) -> None:
     board_rows.board(tmp_path, {"one": [30.0], "two": [31.0]})
     board_rows.card(tmp_path, "odd")

@@ -64,8 +64,8 @@ def markdown_cells(line):
 
 
 def latex_cells(line):
-    boxes = r"\\smash|\\parbox\[.\]\{[\d.]+em\}|\\raggedright|\\strut|\\allowbreak|[{}]"
-    line = line.replace("~", " ")  # a wrapped heading may break before its arrow
+    boxes = r"\\smash|\\vtop|\\hbox|\\strut |[{}]"
+    line = line.replace("~", " ").replace(r"}\hbox", " ")  # a wrapped heading may break before its arrow
     return [re.sub(boxes, "", cell).strip() for cell in re.split(r"(?<!\\)&", line.removesuffix(r"\\"))]
 
 

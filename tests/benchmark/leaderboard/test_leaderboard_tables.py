@@ -421,7 +421,7 @@ def test_the_heading_says_which_frames_a_metric_skips(tmp_path: Path, metric: st
     loaded = rows.load(root / "results", root / "methods")
     (table,) = paper_table.paper_tables(loaded)
     assert table.columns[0].name.endswith(f"1 {unit} in 3)")
-    assert f"1 {unit} in 3)" in paper_table.as_latex([table]).partition(r"\toprule")[2]
+    assert f"1 {unit} in 3)" in paper_table.as_latex([table]).partition(r"\toprule")[2].replace(r"\\\strut", "")
 
 
 def test_no_default_metric_skips_frames() -> None:

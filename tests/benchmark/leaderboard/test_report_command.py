@@ -1,3 +1,4 @@
+import re
 import shutil
 from pathlib import Path
 
@@ -164,16 +165,16 @@ def test_check_of_all_rows(board: Path, capsys: pytest.CaptureFixture[str]) -> N
     assert_mentions(note, "note unused")
 
 
-def test_compare_prints_both_ways_alike(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_compare_prints_the_first_title_minus_the_second(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(board, "--compare", "two", "one") == 0
     one = capsys.readouterr().out
     assert run(board, "--compare", "one", "two") == 0
-    assert capsys.readouterr().out == one
+    assert re.search(r"(?s)One - Two.* -4.3500 +-4.5548 \.\. -4.1452 .* Two\n", capsys.readouterr().out)
     name, metric, _, difference, low, _, high, *rest = one.splitlines()[1].split()
-    assert (name, metric, difference, rest[::2]) == ("own-set", "PSNR", "-4.3500", ["8", "two"]) and float(
+    assert (name, metric, difference, rest[::2]) == ("own-set", "PSNR", "+4.3500", ["8", "Two"]) and float(
         rest[1]
     ) < 1e-8
-    assert -4.6 < float(low) < -4.35 < float(high) < -4.1
+    assert 4.1 < float(low) < 4.35 < float(high) < 4.6
 
 
 def test_a_file_is_drawn_again_only_if_it_or_its_data_changed(tmp_path):

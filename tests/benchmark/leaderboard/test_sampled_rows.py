@@ -4,6 +4,7 @@ import re
 from dataclasses import asdict
 
 import board_rows
+import pytest
 from pages.readme import outdated_readme
 
 from oasis.benchmark.leaderboard import figures, rows
@@ -23,7 +24,7 @@ def write_estimates(root, method, psnr, clips, rise=0.0, metric="psnr@y"):
     board_rows.card(root, method, title=f"{method}, a network with a title that fills a whole label")
     path = root / "results" / "estimates" / f"{method}.csv"
     path.parent.mkdir(parents=True, exist_ok=True)
-    fingerprint = {"method": method, "dataset": "own-set", "bench": {"seconds": psnr} | board_rows.weights(method)}
+    fingerprint = {"method": method, "dataset": "own-set", "bench": {"seconds": abs(psnr)} | board_rows.weights(method)}
     tables.write_rows(path, tables.Estimate, estimates, fingerprint)
 
 
@@ -62,7 +63,7 @@ def test_the_caption_gives_the_range_of_the_samples_and_a_cell_its_own(tmp_path)
 
 def test_the_caption_says_in_which_column_a_bound_is_missing(tmp_path):
     for number, metric in enumerate(("psnr@y", "lpips@alex", "ewarp_excess@dis-full-occ-x1000")):
-        write_estimates(tmp_path, f"all-{number}", 0.6, 8, metric=metric)
+        write_estimates(tmp_path, f"all-{number}", 0.6 + (number == 2), 8, metric=metric)
     write_estimates(tmp_path, "two", 30.0, 2)
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     reasons = dict(remark.split(": ", 1) for remark in table.remarks if "≈" in remark)
@@ -85,3 +86,24 @@ def test_values_of_the_same_few_clips_are_comparable(tmp_path):
         write_estimates(tmp_path, method, 30.0, 2)
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert not any("not comparable" in sentence for sentence in table.caption)
+
+
+def test_the_mark_of_a_lead_agrees_with_the_comparison_of_the_ranked_methods(tmp_path):
+    for method, (psnr, clips, rise) in {"top": (35.0, 6, 0.1), "next": (30.0, 6, 0), "few": (36.0, 2, 0)}.items():
+        write_estimates(tmp_path, method, psnr, clips, rise)
+    loaded = rows.load(tmp_path / "results", tmp_path / "methods")
+    (table,) = measured_tables(loaded)
+    assert loaded.comparisons.set_index(["method_a", "method_b"]).loc["next", "top"]["better"] == "b"
+    assert (table.lines[0].method, table.lines[0].cells[0].best, table.lines[0].cells[0].sign) == ("top", True, "")
+    assert any(re.search("few.*may lead in PSNR", text) for text in table.caption)
+
+
+@pytest.mark.parametrize(("metric", "ideal"), [("ewarp_excess@dis-full-occ-x1000", 0), ("boundary@cut", 1)])
+def test_a_distance_that_noise_alone_would_give_is_withheld(tmp_path, metric, ideal):
+    write_estimates(tmp_path, "near", ideal - 0.3, 8, rise=0.1, metric=metric)
+    write_estimates(tmp_path, "far", ideal + 3.0, 8, metric=metric)
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    cells = {line.method: line.cells[0] for line in table.lines}
+    assert cells["far"].value == ideal + 3 and not cells["near"].text
+    assert any("near" in text and "score more frames" in text for text in table.warnings)
+    assert "mean" in table.other_means[0]

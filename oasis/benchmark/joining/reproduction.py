@@ -4,29 +4,45 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from oasis.benchmark.leaderboard import columns, datasets
+from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.core.files.tables import Score
 from oasis.core.runs.formatting import counted, list_names
 from oasis.score import registry
 
 
 class ScoreFile(NamedTuple):
-    """The rows of one method on one dataset, and their fingerprint."""
+    """The rows of one method on one dataset, and their fingerprint. `folder` is its place in results/."""
 
+    folder: str
     kind: type[Score]
     rows: Sequence[Score]
     fingerprint: dict[str, Any]
 
+    @property
+    def conditions(self) -> Conditions:
+        """The conditions that its fingerprint states."""
+        return Conditions.of_fingerprint(self.fingerprint, self.folder)
+
 
 class MethodRun(NamedTuple):
-    """A method in one run: its score files, and the hashes of `RecordedRow.origins`."""
+    """A method in one run: its score files, and the hashes of `RecordedRow.origins`.
+
+    One that `is_supplied` is a folder of finished outputs.
+    """
 
     files: Sequence[ScoreFile]
     origins: Mapping[str, str]
+    is_supplied: bool = False
 
     @property
     def identities(self) -> set[str]:
         """The hashes of the method, or of the outputs that the user supplied."""
-        return {file.fingerprint.get("bench", {}).get("made_by", "").partition(" ")[0] for file in self.files} - {""}
+        return {file.conditions.made_by.partition(" ")[0] for file in self.files} - {""}
+
+    @property
+    def outputs(self) -> dict[tuple[str, str], str]:
+        """The hashes of its outputs, by dataset and clip."""
+        return {(row.dataset, row.clip): row.output_sha256 for row, _ in self.scores().values() if row.output_sha256}
 
     def scores(self) -> dict[tuple[str, str, str], tuple[Score, dict[str, Any]]]:
         """Return its exact scores with their fingerprints, by dataset, metric and clip."""
@@ -46,10 +62,7 @@ def compare(first: MethodRun, second: MethodRun) -> Verdict:
     ours, theirs = first.scores(), second.scores()
     shared = sorted(ours.keys() & theirs.keys())
     if not shared:
-        is_same = bool(first.identities & second.identities)
-        return Verdict(
-            is_same, f"no score to compare; it is {'the same' if is_same else 'not known to be the same'} method"
-        )
+        return _without_shared_scores(first, second)
 
     def excess(key: tuple[str, str, str]) -> float:
         one, other = ours[key][0].value or 0.0, theirs[key][0].value or 0.0
@@ -71,6 +84,19 @@ def compare(first: MethodRun, second: MethodRun) -> Verdict:
         )
         return Verdict(False, f"NOT reproduced: {where}. The outputs differ, with the same data and {known}")
     return Verdict(False, f"NOT reproduced: {where}. The outputs are the same, but were aligned or scored otherwise")
+
+
+def _without_shared_scores(first: MethodRun, second: MethodRun) -> Verdict:
+    """Judge by the outputs of shared clips, or else by the methods. Finished outputs have nothing but their name."""
+    ours, theirs = first.outputs, second.outputs
+    if first.identities & second.identities:
+        return Verdict(True, "no score to compare; it is the same method")
+    if clips := ours.keys() & theirs.keys():
+        is_same = all(ours[clip] == theirs[clip] for clip in clips)
+        return Verdict(is_same, f"no score to compare; the outputs {'are the same' if is_same else 'differ'}")
+    if first.is_supplied and second.is_supplied:
+        return Verdict(True, "no clip to compare; finished outputs of one name are taken for one method")
+    return Verdict(False, "no score to compare; it is not known to be the same method")
 
 
 _Scored = tuple[Score, dict[str, Any]]
