@@ -307,3 +307,13 @@ def test_a_model_that_cannot_fit_is_rejected_before_any_clip(monkeypatch):
     with raises_about("mine memory --tile"):
         run({"mine": recording(calls)})
     assert not Path("runs/bench/work/outputs").exists()
+
+
+@pytest.mark.slow
+def test_finished_outputs_need_no_generated_input_and_their_figures_still_show_it():
+    methods = supply_outputs("one", "two")
+    for out, further in (("alone", {}), ("beside", {"bicubic": "bicubic"})):
+        scores(run(methods | further, out=out, figure="c:2:8,8,32x32"))
+    assert not list(Path("alone/work").rglob("lq/*")) and list(Path("beside/work").rglob("lq/*"))
+    alone, beside = ({path.read_bytes() for path in Path(out, "crops").glob("*.png")} for out in ("alone", "beside"))
+    assert len(alone) >= 2 * 4 and alone < beside

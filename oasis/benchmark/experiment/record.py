@@ -69,11 +69,15 @@ class RecordedRow:
 
 
 class ClipFile(NamedTuple):
-    """A video or a folder of frames: its path from the run's folder, and the colour matrix if it states none."""
+    """A video or a folder of frames: its path from the run's folder, and the colour matrix if it states none.
+
+    With a `recipe`, it stands for the input that this degradation makes of its frames.
+    """
 
     path: str
     sha256: str
     matrix: int | None = None
+    recipe: str = ""
 
     def located(self, folder: Path) -> Path:
         """Return its path, given the run's folder. It does not exist if it is in a folder of another machine."""

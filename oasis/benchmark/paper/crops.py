@@ -17,7 +17,10 @@ from oasis.benchmark.paper.qualitative import Scene
 from oasis.benchmark.paper.regions import CropBox, Region, best_box
 from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.core import files, runs
+from oasis.core.runs import limits
 from oasis.core.runs.store import Store
+from oasis.core.runs.threads import map_ahead
+from oasis.data.degrade import recipes
 from oasis.data.video.source import frame_arrays
 from oasis.score.align.policy import MATRICES
 
@@ -119,7 +122,8 @@ class Cutter:
         place: object,
         cut: Callable[[Iterator[np.ndarray]], np.ndarray],
     ) -> np.ndarray | None:
-        key = runs.hash_of_values(of=file[1:], size=clip.size, frames=list(numbers), place=place)[:16]
+        source = file[1:] if file.recipe else (file.sha256, file.matrix)
+        key = runs.hash_of_values(of=source, size=clip.size, frames=list(numbers), place=place)[:16]
         path = self.out / FOLDER / f"{key}.png"
         self.used.add(path)
         if kept := next(filter(Path.is_file, (path, self.folder / FOLDER / path.name)), None):
@@ -142,7 +146,9 @@ class Cutter:
         length, height, width, scale = clip.size
         height, width = height * scale, width * scale
         mask = [number in numbers for number in range(length)]
-        for frame in frame_arrays(file.located(self.folder), untagged=MATRICES.get(file.matrix or 0), mask=mask):
+        untagged, threads = MATRICES.get(file.matrix or 0), min(8, limits.available_cpus())
+        frames = frame_arrays(file.located(self.folder), untagged=untagged, mask=mask, threads=threads)
+        for frame in map_ahead(recipes.FIXED[file.recipe], frames, threads) if file.recipe else frames:
             part = (frame.repeat(scale, 0).repeat(scale, 1) if file is clip.lq else frame)[:height, :width]
             padding = (0, height - part.shape[0]), (0, width - part.shape[1]), (0, 0)
             yield np.pad(part, padding, mode="edge") if part.shape[:2] != (height, width) else part

@@ -166,8 +166,10 @@ def needs_workers(datasets: Sequence[PreparedDataset]) -> bool:
 
 
 def needs_input(row: BenchRow, clip: BenchClip, wanted: Wanted) -> bool:
-    """Return whether the files of a whole clip must be generated. A single-image network can do without them."""
-    if not clip.recipe or reads_input(wanted) or len(frames_read(wanted, clip.size.frames)) == clip.size.frames:
-        return True
+    """Return whether the files of a whole clip must be generated. Finished outputs and single frames need none."""
     method = row.method
+    if not clip.recipe or not method.gets_input:
+        return not clip.recipe
+    if reads_input(wanted) or len(frames_read(wanted, clip.size.frames)) == clip.size.frames:
+        return True
     return method.needs_whole_clips or (isinstance(method, ModelMethod) and not method.summary.reads_single_frames)

@@ -108,7 +108,10 @@ def recorded_clips(rows: Sequence[BenchRow], out: Path) -> dict[str, dict[str, R
         for name, path in row.scored_outputs().items():
             clip, known = row.clips[name], clips[row.prepared.dataset]
             if name not in known:
-                known[name] = RecordedClip(list(clip.size), file(clip.lq), file(clip.gt) if clip.gt else None, {})
+                gt = file(clip.gt) if clip.gt else None
+                is_derived = clip.recipe and name not in row.prepared.generated
+                lq = gt._replace(recipe=clip.recipe) if gt and is_derived else file(clip.lq)
+                known[name] = RecordedClip(list(clip.size), lq, gt, {})
             output = file(path, row.outputs[name].record.sha256, row.output_matrix(name))
             known[name] = known[name]._replace(outputs={**known[name].outputs, row.method.name: output})
     return dict(clips)
