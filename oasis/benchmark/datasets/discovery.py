@@ -185,7 +185,16 @@ def find_datasets(
     if names and all(any(plain_name(name) in one.spellings for one in published) for name in names):
         return published
     versions = [version for copy in copies for version in (copy.gt, *copy.inputs.values())]
-    return published + _Neighbours(data, inputs, ignored, [copy.folder for copy in copies], versions).datasets()
+    folders = [folder for copy in copies for folder in _folders_of(copy)]
+    return published + _Neighbours(data, inputs, ignored, folders, versions).datasets()
+
+
+def _folders_of(copy: DatasetCopy) -> list[Path]:
+    """Return the folders that belong to a copy. A layout such as VideoLQ/{clip} starts above them."""
+    paths = [path for version in (copy.gt, *copy.inputs.values()) for path in version.values()]
+    tops = {parent for path in paths for parent in path.parents if parent.parent == copy.folder != parent}
+    is_named = tops and all(plain_name(copy.card.name) in plain_name(top.name) for top in tops)
+    return sorted(tops) if is_named else [copy.folder]
 
 
 def titled(dataset: Dataset, title: str) -> Dataset:
@@ -238,8 +247,7 @@ def _published_datasets(
             f"--inputs is {inputs!r}, but no dataset in {data} has such an input. `oasis datasets show NAME` lists the "
             "inputs of a dataset."
         )
-    used = {dataset.folder for dataset in choices}
-    if not names and (lacking := [copy.folder for copy in copies if copy.folder not in used]):
+    if not names and (lacking := [_folders_of(one)[0] for one in copies if not _selected_inputs(one, inputs, names)]):
         _warn_skipped(lacking, f"they have no input {inputs!r}")
     return list(by_name.values())
 
@@ -380,14 +388,15 @@ def _published_dataset(copy: DatasetCopy, name: str) -> Dataset:
     card = cards.with_input(copy.card, name) if name else copy.card
     lq = copy.inputs.get(name, {})
     present = [clip for clip in copy.gt or lq if not lq or clip in lq]
-    description = f"in {copy.folder}, {'with its LQ input' if lq else _describe_generated_input(copy)}"
+    folder = Path(os.path.commonpath(_folders_of(copy)))
+    description = f"in {folder}, {'with its LQ input' if lq else _describe_generated_input(copy)}"
     dataset = Dataset(
         card=card,
         clips=tuple(present),
         gt_paths=copy.gt,
         inputs=lq,
         recipe="" if lq else card.recipes.get(name, DEFAULT_RECIPE),
-        folder=copy.folder,
+        folder=folder,
         description=description,
         different=copy.different,
     )

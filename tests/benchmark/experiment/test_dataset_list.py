@@ -33,6 +33,7 @@ def listed(datasets, **options):
     [
         ("Vid4/GT/city Mine/GT/a", ["data/Vid4", "data/Mine"], {"vid4-bi": "city", "Mine": "a"}),
         ("Vid4/GT/city mine/a mine/b", ["data/Vid4", "data/mine"], {"vid4-bi": "city", "mine": "a b"}),
+        ("VideoLQ/000 mine/a", ["data/VideoLQ", "data/mine"], {"videolq": "000", "mine": "a"}),
         ("faces/a faces/b streets/a streets/c", ["data/faces", "data/streets"], {"faces": "a b", "streets": "a c"}),
         ("one/GT/a one/LQ/a two/b", ["data/one", "data/two"], {"one": "a", "two": "b"}),
         ("a/frames b/frames", ["data"], {"data": "a b"}),
