@@ -121,7 +121,8 @@ class DatasetEntry:
 
     Attributes:
         path: Its folder, or a single clip.
-        title: Its name in tables. With one, plain clips in several subfolders are one dataset.
+        title: Its heading in tables. With one, plain clips in several subfolders are one dataset.
+        name: What the results of the user's own clips are stored under; by default the name of their folder.
         metrics: Replaces the metrics of the request.
         inputs: Replaces its LQ inputs.
         sets: The names of the datasets to take, if the folder has several.
@@ -129,6 +130,7 @@ class DatasetEntry:
 
     path: Path = option(options.PATH)
     title: str = option(options.TEXT, "")
+    name: str = option(options.TEXT, "")
     metrics: tuple[str, ...] = option(options.METRICS, ())
     inputs: str | None = option(options.INPUTS)
     sets: tuple[str, ...] = option(options.NAMES, ())

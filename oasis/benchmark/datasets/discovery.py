@@ -197,10 +197,8 @@ def _folders_of(copy: DatasetCopy) -> list[Path]:
     return sorted(tops) if is_named else [copy.folder]
 
 
-def titled(dataset: Dataset, title: str) -> Dataset:
-    """Return a dataset under a title. The user's own is named after it, unless a published one has that name."""
-    if dataset.card.task != "own":
-        return replace(dataset, title=title)
+def with_name(dataset: Dataset, title: str) -> Dataset:
+    """Return the user's own dataset with the name and title of a text, unless a published one has that name."""
     name = file_name(title).replace("+", "-")
     if card_of(canonical_name(name)):
         name = title = f"own-{name}"
@@ -298,7 +296,7 @@ class _Neighbours:
         except (ValueError, OSError) as error:
             _warn_skipped([folder], f"they cannot be used ({error})")
             return []
-        return [titled(one, _label(self.data, folder if len(found) == 1 else one.folder or folder)) for one in found]
+        return [with_name(one, _label(self.data, folder if len(found) == 1 else one.folder or folder)) for one in found]
 
     def _is_test_set(self, dataset: Dataset) -> bool:
         name, first = next(iter((dataset.gt_paths or dataset.inputs).items()))
@@ -331,7 +329,7 @@ def _own_datasets(data: Path, inputs: str | None, ignored: Sequence[Path], *, is
         return _plain_datasets(data, data, ignored, is_one=is_one)
     versions = [version for one in custom for version in (one.gt_paths, one.inputs)]
     found = custom + _Neighbours(data, inputs, ignored, [one.folder or data for one in custom], versions).datasets()
-    return [titled(found[0], _label(data, data))] if len(found) == 1 and not found[0].inputs else found
+    return [with_name(found[0], _label(data, data))] if len(found) == 1 and not found[0].inputs else found
 
 
 def _is_labelled(dataset: Dataset) -> bool:
@@ -524,7 +522,7 @@ def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inpu
         folder=folder,
         description=f"in {folder}, {how}",
     )
-    return titled(dataset, _label(data, folder))
+    return with_name(dataset, _label(data, folder))
 
 
 def _nested_clips(folder: Path, ignored: Sequence[Path]) -> dict[str, Path]:

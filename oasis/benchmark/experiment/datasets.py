@@ -69,20 +69,16 @@ class _Search:
         """Return the datasets of an item, with its options."""
         path, inputs = files.existing_path(entry.path), entry.inputs or self.request.inputs
         names = entry.sets or self.request.sets
-        found = discovery.find_datasets(
-            path, names=names, inputs=inputs, ignored=self.ignored, is_one=bool(entry.title)
-        )
+        is_titled = bool(entry.title or entry.name)
+        is_one = is_titled and not entry.sets
+        found = discovery.find_datasets(path, names=names, inputs=inputs, ignored=self.ignored, is_one=is_one)
         _check_names(entry.sets, found, f"in {path}")
         found = _named(found, entry.sets)
-        if entry.title and len({(one.folder, tuple(one.clips)) for one in found}) > 1:
-            problem = f"the title {entry.title!r} is for one dataset"
+        if is_titled and len({(one.folder, one.clips) for one in found}) > 1:
+            problem = f"{entry.title or entry.name!r} is for one dataset"
             raise UserError(f"{problem}, but {path} has {', '.join(one.name for one in found)}; list each of them")
-        if entry.title:
-            suffixes = [f" ({input_name(one.name)})" * (len(found) > 1) for one in found]
-            found = [discovery.titled(one, entry.title + suffix) for one, suffix in zip(found, suffixes, strict=True)]
-        return [
-            replace(one, metrics=entry.metrics) for dataset in found for one in _with_inputs(dataset, entry, inputs)
-        ]
+        found = [one for dataset in found for one in _with_inputs(_with_name(dataset, entry.name), entry, inputs)]
+        return [replace(one, metrics=entry.metrics, title=_title(one, entry, len(found))) for one in found]
 
     def items_of(self, item: _Item) -> Iterator[_Item]:
         """Yield an item for each folder that has datasets which the request wants."""
@@ -97,8 +93,8 @@ class _Search:
     def _entry_for(self, datasets: Sequence[Dataset], folder: Path, entry: DatasetEntry) -> DatasetEntry:
         """Return the shortest item that gives these datasets. Their name or input may come from outside `folder`."""
         narrow = replace(entry, path=folder)
-        titles = dict.fromkeys([entry.title, datasets[0].title]) if folder != entry.path else ()
-        for candidate in (replace(narrow, title=title) for title in titles):
+        names = dict.fromkeys([entry.name, datasets[0].title]) if folder != entry.path else ()
+        for candidate in (replace(narrow, name=name) for name in names):
             if self._gives(candidate, datasets):
                 return candidate
         return replace(entry, sets=tuple(dataset.name for dataset in datasets))
@@ -116,6 +112,16 @@ def _meaning(dataset: Dataset) -> tuple[object, ...]:
     return dataset.name, dataset.title, dataset.gt_paths, dataset.inputs, dataset.recipe
 
 
+def _with_name(dataset: Dataset, name: str) -> Dataset:
+    return discovery.with_name(dataset, name) if name and dataset.card.task == "own" else dataset
+
+
+def _title(dataset: Dataset, entry: DatasetEntry, inputs: int) -> str:
+    """Return the title of a dataset whose item has so many `inputs`."""
+    suffix = f" ({input_name(dataset.name) or dataset.lq_label or dataset.recipe})" * (inputs > 1)
+    return entry.title + suffix if entry.title else dataset.title
+
+
 def _with_inputs(dataset: Dataset, entry: DatasetEntry, inputs: str | None) -> Iterator[Dataset]:
     """Yield the user's own dataset with each input that is asked for. A published one already has its input."""
     is_own = dataset.card.task == "own" and not dataset.remark
@@ -124,9 +130,8 @@ def _with_inputs(dataset: Dataset, entry: DatasetEntry, inputs: str | None) -> I
         if name == dataset.lq_label.lower():
             yield dataset
         else:
-            is_plain = (name == "bi" and not dataset.inputs) or (entry.title and len(names) == 1)
-            title = dataset.title if is_plain else f"{dataset.title}-{name}"
-            yield discovery.titled(discovery.with_generated_input(dataset, name), title)
+            suffix = "" if name == "bi" and not dataset.inputs else f"-{name}"
+            yield discovery.with_name(discovery.with_generated_input(dataset, name), dataset.title + suffix)
 
 
 def _own_inputs(dataset: Dataset, asked: Sequence[str], *, is_shared: bool) -> list[str]:
@@ -145,17 +150,18 @@ def _told_apart(items: Sequence[_Item]) -> list[_Item]:
     alike = {
         index: os.path.abspath(entry.path)
         for index, (entry, (first, *others)) in enumerate(items)
-        if counts[first.name.casefold()] > 1 and first.card.task == "own" and not (entry.title or others)
+        if counts[first.name.casefold()] > 1 and first.card.task == "own" and not (entry.name or others)
     }
     distinct = list(items)
     for index, path in alike.items() if len(set(alike.values())) > 1 else ():
-        title = "-".join(Path(path).relative_to(os.path.commonpath(list(alike.values()))).parts) or Path(path).name
+        label = "-".join(Path(path).relative_to(os.path.commonpath(list(alike.values()))).parts) or Path(path).name
         entry, (dataset,) = items[index]
-        distinct[index] = _Item(replace(entry, title=title), [discovery.titled(dataset, title)])
+        renamed = discovery.with_name(dataset, label)
+        distinct[index] = _Item(replace(entry, name=label), [replace(renamed, title=entry.title or renamed.title)])
     paths: dict[str, Path] = {}
     for entry, dataset in ((item.entry, dataset) for item in distinct for dataset in item.datasets):
         if (name := dataset.name.casefold()) in paths:
-            remedy = "list it once" + ", or give each a title" * (dataset.card.task == "own")
+            remedy = "list it once" + ", or give each a `name`" * (dataset.card.task == "own")
             raise UserError(f"both {paths[name]} and {entry.path} are the dataset {dataset.name}; {remedy}")
         paths[name] = entry.path
     return distinct

@@ -108,6 +108,7 @@ class RunRecord:
         entries: The `key_of_entry` and the title of each of its methods.
         settings: Its `key_of_settings`.
         planned: For each dataset, a hash of its clips, and its metrics.
+        titles: The title of each dataset that has no card, or to which the experiment gives one.
         sizes: The frames, height, width and scale of each input, by dataset and clip.
         is_sampled: Whether only a sample was asked for.
         is_joined: Whether `oasis report` made it from other runs.
@@ -121,6 +122,7 @@ class RunRecord:
     entries: Sequence[Sequence[str]] = ()
     settings: str = ""
     planned: Mapping[str, Sequence[Any]] = field(default_factory=dict)
+    titles: Mapping[str, str] = field(default_factory=dict)
     sizes: Mapping[str, Mapping[str, Sequence[int]]] = field(default_factory=dict)
     is_sampled: bool = False
     is_joined: bool = False
@@ -145,6 +147,10 @@ class RunRecord:
     def save(self, folder: Path) -> None:
         """Write the record into the folder of a run."""
         Store(folder / "results").put(_NAME, {"format": FORMAT, **asdict(self)})
+
+    def dataset_titled(self, text: str) -> str:
+        """Return the name of the dataset that has a text as its title, or else the text."""
+        return next((name for name, title in self.titles.items() if title.casefold() == text.casefold()), text)
 
     def is_part_of(self, other: "RunRecord") -> bool:
         """Return whether the tables of another run have all that these have."""

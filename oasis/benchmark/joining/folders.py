@@ -143,6 +143,7 @@ def _record_of(union: Union, sources: Sequence[Source], metrics: dict[str, list[
     return RunRecord(
         rows=[joined.row for joined in union.rows.values()],
         planned=planned,
+        titles={name: title for source in sources for name, title in source.selection.record.titles.items()},
         sizes=dict(sizes),
         is_joined=True,
         metrics=metrics,

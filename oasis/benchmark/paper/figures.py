@@ -14,7 +14,7 @@ from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.leaderboard import datasets
 from oasis.benchmark.leaderboard.cells import BoardTable
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow
-from oasis.benchmark.paper import plots, qualitative
+from oasis.benchmark.paper import plots, qualitative, styling
 from oasis.benchmark.paper.ablation import Ablation
 from oasis.benchmark.paper.contents import Paper
 from oasis.benchmark.paper.crops import Cutter
@@ -108,7 +108,7 @@ def _stem(board: BoardTable) -> str:
 
 
 def _teaser_board(boards: Sequence[BoardTable], dataset: str) -> list[BoardTable]:
-    return [board for board in boards if not dataset or datasets.is_named(board.name, dataset)][:1]
+    return [board for board in boards if not dataset or styling.is_named(board, dataset)][:1]
 
 
 def _pictures(paper: Paper, cutter: Cutter) -> Iterator[_Drawing]:

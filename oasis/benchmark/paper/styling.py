@@ -22,7 +22,7 @@ class Caption(NamedTuple):
 
 def chosen_boards(boards: Sequence[BoardTable], style: TableStyle) -> list[BoardTable]:
     """Return the datasets of a table, in its order."""
-    chosen = {board.name: board for text in style.datasets for board in boards if _is_named(board, text)}
+    chosen = {board.name: board for text in style.datasets for board in boards if is_named(board, text)}
     return list(chosen.values() if style.datasets else boards)
 
 
@@ -37,7 +37,8 @@ def warn_of_missing_columns(name: str, style: TableStyle, boards: Sequence[Board
         )
 
 
-def _is_named(board: BoardTable, text: str) -> bool:
+def is_named(board: BoardTable, text: str) -> bool:
+    """Return whether a text is the title or a name of a table's dataset."""
     return text.casefold() == board.dataset_title.casefold() or datasets.is_named(board.name, text)
 
 

@@ -27,11 +27,12 @@ def checked_selection(request: BenchRequest, record: RunRecord, folder: Path, re
         UserError: If it names a method, a dataset or a region that the run lacks, or if that file is invalid.
     """
     rows = read_reported(files.existing_path(reported)) if reported else []
+    rows = [replace(row, dataset=record.dataset_titled(row.dataset)) for row in rows]
     check_datasets(rows, list(record.planned), reported)
     figures = request.figures
     if record.sizes:
         parse_regions([*figures.comparison, *figures.temporal], record.sizes)
-    _check_dataset("the teaser", figures.teaser.dataset, record)
+    _check_dataset("the teaser", record.dataset_titled(figures.teaser.dataset), record)
     titles = {entry.title.casefold() for entry in request.datasets}
     for name, style in request.tables.by_name.items():
         for dataset in (text for text in style.datasets if text.casefold() not in titles):

@@ -40,6 +40,7 @@ def outline(stored: BenchRequest, variants: Mapping[Method, Variant], data: Sequ
         entries=[[key_of_entry(entry), entry.title] for entry in stored.methods],
         settings=key_of_settings(stored),
         planned={one.dataset: ["", []] for one in data},
+        titles={one.dataset: one.original.title for one in data if one.original.title},
         sizes={one.dataset: {clip: list(size) for clip, size in one.sizes.items()} for one in data},
         is_sampled=stored.sample is not None,
     )

@@ -43,8 +43,8 @@ def listed(datasets, **options):
             "Vid4/test/GT/city x/y/GT/a x/z/GT/b",
             [
                 {"path": "data", "sets": ["vid4-bi"]},
-                {"path": "data/x/y", "title": "x-y"},
-                {"path": "data/x/z", "title": "x-z"},
+                {"path": "data/x/y", "name": "x-y"},
+                {"path": "data/x/z", "name": "x-z"},
             ],
             {"vid4-bi": "city", "x-y": "a", "x-z": "b"},
         ),
@@ -67,7 +67,7 @@ def test_clips_that_are_no_dataset_are_named_in_a_warning(other):
 
 def test_a_title_joins_subfolders_and_folders_of_one_name_are_told_apart():
     lay_out("x/test/a y/test/b")
-    assert listed({"path": "data", "title": "All"})[1] == {"All": "x-test-a y-test-b"}
+    assert listed({"path": "data", "title": "All"})[1] == {"data": "x-test-a y-test-b"}
     items, found = listed(["data/x/test", "data/y/test"])
     assert found == {"x-test": "a", "y-test": "b"} and listed(items) == (items, found)
 
@@ -119,7 +119,7 @@ def test_a_bare_name_is_the_protocol_of_each_dataset_except_in_the_first_version
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("only_tables", "no_alignment_check")
-def test_published_and_own_sets_share_a_table_with_reported_rows():
+def test_published_and_own_sets_share_a_table_with_reported_rows(monkeypatch):
     lay_out("REDS4/GT/011")
     Path("theirs.csv").write_text("method,dataset,psnr\nA,REDS4,31.42\nA,My faces,27.24\n")
     Path("metric.py").write_text("def one(output, reference):\n    return 1.0\n")
@@ -131,3 +131,6 @@ def test_published_and_own_sets_share_a_table_with_reported_rows():
     assert "31.42" in table and "27.24" in table and table.count("| PSNR (") == 2
     assert main(["bench", "--config", "out/experiment.yaml", "--workers", "1", "--out", "again"]) == 0
     assert Path("again/table.md").read_text() == table
+    Path("out/experiment.yaml").write_text(Path("out/experiment.yaml").read_text().replace("My faces", "Portraits"))
+    monkeypatch.setattr("oasis.benchmark.methods.base.Method.store_output", None)  # no method runs for a new title
+    assert set(oasis.bench(config="out/experiment.yaml").values["dataset_title"]) == {"REDS4 (BI)", "Portraits"}
