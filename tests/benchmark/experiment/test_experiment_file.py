@@ -261,6 +261,7 @@ KEYWORDS = st.dictionaries(
 FOLDERS = st.text("aZ1 .,:='$#&()é-", min_size=1, max_size=6).map(lambda name: f"nda{name}x")
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(ARGUMENTS, KEYWORDS, FOLDERS, st.sampled_from(["hunter22", "it's a $ecret"]))
 def test_odd_commands_arguments_and_paths_are_read_back_as_they_were(
