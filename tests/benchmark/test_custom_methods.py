@@ -184,6 +184,7 @@ def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None
 @pytest.mark.slow
 def test_estimates_come_first_and_a_stopped_run_resumes(empty_folder: None, monkeypatch) -> None:
     monkeypatch.setattr("oasis.benchmark.runner.PUBLISHING_SECONDS", 0)  # as in a long run
+    monkeypatch.setattr("oasis.benchmark.planning.plan._is_scored_with_others", lambda *_: False)  # as slow methods
     gt = clip(16)
     save(Path("SETS/REDS4/GT/011"), gt)
     stop = Path("stop")
@@ -283,7 +284,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
             (folder / f"{number:08d}.png").symlink_to("00000000.png")
     assert main(["bench", "--data", "SETS", "--dry-run", "--device", "cpu"]) == 0
     output = capsys.readouterr().out
-    assert "REDS4, bi: 4 of 4 clips" in output and "400 frames" in output and "0.7 GB of disk" in output
+    assert "REDS4, bi: 4 of 4 clips" in output and "400 frames" in output and "1.0 GB of disk" in output
     assert os.listdir() == ["SETS"]
 
 

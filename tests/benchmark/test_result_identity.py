@@ -17,6 +17,7 @@ from messages import assert_mentions, raises_about
 import oasis
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.methods import inference, model_summary
+from oasis.benchmark.methods.base import Method
 from oasis.benchmark.planning import scores
 from oasis.core import files
 from oasis.core.provenance import file_hashes
@@ -235,13 +236,14 @@ def test_a_model_that_loads_the_newest_checkpoint_gets_no_score_from_two_of_them
     Path("saved/1000.json").write_text("3")
     header = "import glob, time\nprint(time.time(), file=open('own.json', 'w'), flush=True)\n"
     Path("net.py").write_text(header + NET.format(width="int(open(max(glob.glob('saved/*'))).read())"))
-    score = scores.score
+    store_output = Method.store_output
 
-    def score_while_training(*arguments, **options):
+    def store_while_training(*arguments):
+        output = store_output(*arguments)
         Path("saved/2000.json").write_text("8")
-        return score(*arguments, **options)
+        return output
 
-    monkeypatch.setattr(scores, "score", score_while_training)
+    monkeypatch.setattr(Method, "store_output", store_while_training)
     result = run({"mine": oasis.ModelSpec("net.py:Net", layout="bchw")})
     assert result.values["value"].isna().all() and "2000.json" in str(result) and "own.json" not in str(result)
 
