@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from scripts import run_script
+from oasis.cli.programs import run_script
 
 HERE = Path(__file__).resolve().parent
 ROUNDS = 10
@@ -110,7 +110,6 @@ TRAINING = ("--preset", "tiny-gpu", "--start", "tiny", "--features", "vgg16")
 CLIP = "33x180x320"
 FULL = ("--model", "random-wan-1.3b", "--clip", CLIP)
 KERNELS = ("--backend", "folded", "--backend", "ordered", "--backend", "varlen", "--backend", "triton")
-DECODER = ("--latents", "9x90x160", "--tile", "45x80", "--overlap", "8")
 ATTENTION = ("--frames", "", "--sizes", "", "--d", "128", "--backend", "flex")
 STEPS = (
     Step("kernels_cuda.csv", 300, ("kernels",)),
@@ -118,17 +117,12 @@ STEPS = (
     Step("model_cuda.csv", 300, ("model", *FULL, *KERNELS)),
     Step("runs/redundancy-basicvsr-cuda/index.html", 600, ("redundancy", "--model", "basicvsr-reds4")),
     Step("runs/forecast_cuda.csv", 180, ("flops", "--model", "wan-1.3b", "--dtype", "bfloat16", "--time")),
-    Step("key_frames_cuda.csv", 120, ("key_frames", "--model", "realesr-general-x4v3", "--clip", CLIP)),
-    Step("decoder_cuda.csv", 300, ("decoder", *DECODER, "--compile", "--graph")),
     Step("model_fast_cuda.csv", 120, ("model", "--model", "random-wan-1.3b-fast", "--clip", CLIP)),
     Step("model_compiled_cuda.csv", 300, ("model", *FULL, "--fp8", "--compile", "--no-memory")),
     *(
         Step(f"attention_{grid}_cuda.csv", 300, ("attention", "--grid", grid, *ATTENTION, *KERNELS))
         for grid in ("9x45x80", "5x45x80", "9x23x40")
     ),
-    Step("methods_cuda.csv", 300, ("peers", "--size", CLIP)),
-    Step("pipeline_cuda.csv", 300, ("pipeline", "--model", "random-wan-1.3b", "--tile", CLIP)),
-    Step("designs_cuda.csv", 300, ("designs", "--steps", "1500", "--runs", "runs/designs-1500")),
     Step("runs/tiny-gpu/model/model.safetensors", 1500, ("train", *TRAINING)),
 )
 """By how much a result tells: the first checks and times the Triton kernels, which have never run on a GPU."""

@@ -17,8 +17,8 @@ from pathlib import Path
 import numpy as np
 from jaxtyping import UInt8
 from numpy import ndarray
-from scripts import run_script
 
+from oasis.cli.programs import run_script
 from oasis.data.clips import find_clips
 from oasis.data.degrade.recipes import NAMES, apply_recipe, draw_recipe, generator_and_noise_seed
 from oasis.data.video import cuts

@@ -24,8 +24,8 @@ import torch
 from av.video.frame import VideoFrame
 from jaxtyping import UInt8
 from numpy import ndarray
-from scripts import run_script
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.data.clips import find_clips
 from oasis.data.video import pixels

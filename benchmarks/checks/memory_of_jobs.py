@@ -17,8 +17,8 @@ from pathlib import Path
 
 import psutil
 import torch
-from scripts import run_script
 
+from oasis.cli.programs import run_script
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
 from oasis.data.video.timestamps import FPS

@@ -25,8 +25,8 @@ from unittest import mock
 
 import numpy as np
 import pandas as pd
-from scripts import run_script
 
+from oasis.cli.programs import run_script
 from oasis.train import loop, memory_estimate, state
 from oasis.train.dataset import ClipCrops
 from oasis.train.forecast import Forecast

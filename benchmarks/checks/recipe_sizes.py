@@ -26,13 +26,13 @@ from unittest.mock import MagicMock
 import numpy as np
 import torch
 from einops import rearrange
-from scripts import run_script
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_spec import ScriptSpec, load_recipe
+from oasis.cli.programs import run_script
 from oasis.data import cards
 from oasis.networks.spec import Convention
 

@@ -12,7 +12,6 @@ from typing import Any
 
 import pandas as pd
 import torch
-from scripts import run_script
 from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode, sdpa_flop_count
 
@@ -21,6 +20,7 @@ from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs, executed_pairs
 from oasis.benchmark.costs.fvcore_count import flop_count_analysis
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.model import cost
 from oasis.model.configs import TINY, WAN_1_3B, OasisConfig

@@ -20,11 +20,11 @@ import pandas as pd
 import torch
 from attention_launches import GPUS, Count, counting, seconds
 from profile_attention import describe_patterns, patterns_of_layer
-from scripts import run_script
 
 from oasis.attention.kernels import attend, sdpa
 from oasis.attention.patterns import GLOBAL, Pattern
 from oasis.attention.patterns.grid import Grid
+from oasis.cli.programs import run_script
 from oasis.cli.values import parse_sizes
 from oasis.model.configs import WAN_1_3B
 from oasis.profiling.gpu.api import forecast

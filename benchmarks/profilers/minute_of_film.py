@@ -18,11 +18,12 @@ import numpy as np
 import pandas as pd
 import torch
 from PIL import Image
-from scripts import append_rows, run_script, software_and_cores
+from result_rows import append_rows, software_and_cores
 
 from oasis.benchmark.upscale import defaults
 from oasis.benchmark.upscale.estimate import estimate
 from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job
+from oasis.cli.programs import run_script
 from oasis.core.runs.timing import machine
 from oasis.data import builtin
 from oasis.data.video.target import write_clip

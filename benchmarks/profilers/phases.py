@@ -107,17 +107,6 @@ def device_section_clock(device: torch.device | str, *, names: Collection[str] |
     return section_clock(record_event, seconds_between, names)
 
 
-def wall_section_clock(device: torch.device | str, *, names: Collection[str] | None = None) -> PhaseClock:
-    """Return a clock for work on both CPU and `device`, which is synchronised at both ends of every section."""
-
-    def synchronised_time() -> float:
-        if torch.device(device).type == "cuda":
-            torch.cuda.synchronize(device)
-        return time.perf_counter()
-
-    return cpu_section_clock(names=names, now=synchronised_time)
-
-
 def exclusive_seconds(seconds: Mapping[str, float]) -> dict[str, float]:
     """Return the seconds of each section without those of its direct subsections; all of them add up to `total`."""
     exclusive = {}

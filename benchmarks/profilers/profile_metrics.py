@@ -27,8 +27,9 @@ import numpy as np
 import pandas as pd
 import torch
 from PIL import Image
-from scripts import KEEPING_MEMORY, append_rows, run_script, software_and_cores
+from result_rows import KEEPING_MEMORY, append_rows, software_and_cores
 
+from oasis.cli.programs import run_script
 from oasis.core.runs import limits
 from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights

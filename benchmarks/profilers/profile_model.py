@@ -236,7 +236,7 @@ def profile_model(
         f"{ceiling:.2f} (Amdahl's law)"
         for name, ceiling in trends.amdahl_limits(timings).items()
     ]
-    rates = trends.frame_rates(timings, io=False)
+    rates = trends.frame_rates(timings)
     lines += [f"{name}: {rate:.2f} frames/s without I/O" for name, rate in rates.items()]
     lines += [f"{name}: time grows as {fit}" for name, fit in trends.growth_by_candidate(timings).items()]
     lines += [f"{name} beats dense: {point}" for name, point in trends.crossover_by_routing(timings).items()]

@@ -31,7 +31,7 @@ import numpy as np
 import pandas as pd
 import torch
 from PIL import Image
-from scripts import append_rows, run_script, software_and_cores
+from result_rows import append_rows, software_and_cores
 
 import oasis
 from oasis.benchmark.datasets.discovery import find_datasets
@@ -39,6 +39,7 @@ from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.methods.inference import upscale, write_output
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.upscale.planning import upscale_file
+from oasis.cli.programs import run_script
 from oasis.core.runs import allocator
 from oasis.data.video.source import frame_arrays
 from oasis.data.video.target import write_clip

@@ -23,9 +23,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import torch
-from scripts import run_script
 
 from oasis.attention.patterns import GLOBAL
+from oasis.cli.programs import run_script
 from oasis.core.runs.limits import frozen_objects
 from oasis.data.video.target import write_clip
 from oasis.data.video.timestamps import FPS

@@ -27,8 +27,9 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 from PIL import Image
-from scripts import KEEPING_MEMORY, append_rows, run_script, software_and_cores
+from result_rows import KEEPING_MEMORY, append_rows, software_and_cores
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files.dataframes import read_csv
 from oasis.core.runs.timing.machine import processor_name

@@ -13,10 +13,10 @@ from typing import Any
 import pandas as pd
 import torch
 from phases import PhaseClock, measure_phases, section_overhead
-from scripts import run_script
 from torch.profiler import ProfilerActivity
 
 from oasis.cli.options import DEVICE_OPTION
+from oasis.cli.programs import run_script
 from oasis.cli.values import DTYPES
 from oasis.core.files.tables import Timing
 from oasis.core.runs.timing import machine

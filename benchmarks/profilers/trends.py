@@ -103,10 +103,9 @@ def amdahl_limits(timings: Profile) -> dict[str, float]:
     }
 
 
-def frame_rates(timings: Profile, *, io: bool) -> dict[str, float]:
-    """Return the frames per second that come out, of the whole or (a pipeline without `io`) of the network alone."""
-    phase = TOTAL if io or not any(row.phase == "network" for row in timings.rows) else "network"
-    return {f"{_candidate_name(row)} on {row.case}": row.frames / row.p50 for row in timings.rows if row.phase == phase}
+def frame_rates(timings: Profile) -> dict[str, float]:
+    """Return the frames per second of each candidate and case."""
+    return {f"{_candidate_name(row)} on {row.case}": row.frames / row.p50 for row in timings.rows if row.phase == TOTAL}
 
 
 def _rows_by_candidate(timings: Profile, cases: Collection[str] | None = None) -> dict[str, list[Timing]]:

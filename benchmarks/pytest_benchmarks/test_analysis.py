@@ -1,7 +1,4 @@
-"""Time head statistics, routed attention, metrics and the cost profiler. Times are recorded, not asserted.
-
-Only the public interface is used, so that `compare_commits.py` can run this file on other commits.
-"""
+"""Time head statistics, routed attention, metrics and the cost profiler. Times are recorded, not asserted."""
 
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -25,8 +25,8 @@ from typing import Any, NamedTuple
 import numpy as np
 import pandas as pd
 import yaml
-from scripts import run_script
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files import tables
 from oasis.data import weights

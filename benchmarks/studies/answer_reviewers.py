@@ -20,8 +20,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import torch
-from scripts import check_report_files, run_script
+from study_tools import check_report_files
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.pages import charts, plotting
 from oasis.data import clips

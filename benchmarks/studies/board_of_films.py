@@ -23,8 +23,9 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
-from scripts import check_report_files, run_commands, run_script
+from study_tools import check_report_files, run_commands
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files import records
 from oasis.core.files.markdown import markdown_table

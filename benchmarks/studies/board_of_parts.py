@@ -16,12 +16,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from scripts import run_commands, run_script
+from study_tools import run_commands
 
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.planning.scores import Scored
 from oasis.benchmark.tables.output_folder import ResultsFolder
+from oasis.cli.programs import run_script
 from oasis.core.files import tables
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError

@@ -23,10 +23,10 @@ import matplotlib.pyplot as plt
 import numpy as np
 import torch
 from matplotlib.figure import Figure
-from scripts import run_script
 
 from oasis import networks
 from oasis.benchmark.upscale.defaults import RECOMMENDED
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.data.degrade import recipes
 from oasis.data.video.source import frame_arrays

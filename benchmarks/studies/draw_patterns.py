@@ -9,11 +9,11 @@ from pathlib import Path
 import matplotlib
 from matplotlib.colors import ListedColormap
 from matplotlib.figure import Figure
-from scripts import run_script
 
 from oasis.attention.kernels.masked import pattern_mask
 from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
+from oasis.cli.programs import run_script
 from oasis.core.pages import plotting
 
 PICTURE = Path(__file__).parents[2] / "docs" / "patterns.png"

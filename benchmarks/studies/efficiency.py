@@ -16,11 +16,11 @@ from typing import Any
 import torch
 from gpu_scripts import Clones
 from pages.efficiency_rows import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES
-from scripts import run_script
 from torch import nn
 
 import oasis
 from oasis import networks
+from oasis.cli.programs import run_script
 from oasis.model.configs import WAN_1_3B, WAN_1_3B_FAST
 from oasis.profiling.presets import preset_without_values
 from oasis.profiling.trace.file import SUFFIX, save_trace

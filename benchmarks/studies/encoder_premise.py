@@ -22,11 +22,12 @@ import torch
 import torch.nn.functional as F
 from matplotlib.figure import Figure
 from PIL import Image
-from scripts import check_report_files, run_script
 from sklearn.linear_model import Ridge
+from study_tools import check_report_files
 from torch import Tensor
 from tqdm import tqdm
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.data import clips
 from oasis.data.degrade import recipes

@@ -7,21 +7,29 @@ Arguments:
 """
 
 import io
+import shutil
 from pathlib import Path
 
 from PIL import Image
 from PIL.PngImagePlugin import PngInfo
-from scripts import chromium, run_script
+from playwright.sync_api import sync_playwright
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.pages import plotting
+from oasis.errors import UserError
 
+BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 VIEW = "layer=2&head=4&query=2,12,10&scale=log"
 
 
 def take_screenshot(run: Path, view: str | None, out: Path) -> None:
     files.check_overwrite([out], may_replace=plotting.is_oasis_figure)
-    with chromium() as browser:
+    program = next(filter(None, map(shutil.which, BROWSERS)), None)
+    if program is None:
+        raise UserError(f"none of {', '.join(BROWSERS)} is installed; install one to open the page")
+    with sync_playwright() as driver:
+        browser = driver.chromium.launch(executable_path=program, args=["--no-sandbox"])
         tab = browser.new_page(viewport={"width": 1280, "height": 1200})
         tab.goto(f"{(run / 'index.html').resolve().as_uri()}#{view or VIEW}")
         explorer = tab.wait_for_selector("#explorer[aria-busy=false]")

@@ -20,8 +20,9 @@ from frame_sampling_draws import (
     with_period,
 )
 from matplotlib.figure import Figure
-from scripts import check_report_files, run_script
+from study_tools import check_report_files
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.pages import charts, plotting
 

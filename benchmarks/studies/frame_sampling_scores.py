@@ -22,9 +22,10 @@ import pandas as pd
 import torch
 from einops import rearrange
 from PIL import Image
-from scripts import append_rows, run_script
 
 import oasis
+from oasis.cli.programs import run_script
+from oasis.core import files
 from oasis.core.files.dataframes import read_csv
 from oasis.data.video.source import frame_arrays
 from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
@@ -77,7 +78,8 @@ def score_frames(csv: Path, whole: Path | None, data: Path) -> None:
     done = {tuple(row[:3]) for row in read_csv(csv).to_numpy()} if csv.exists() else set()
     for output in itertools.chain(_computed(data), _published(data), _uncropped(whole)):
         if output.key not in done:
-            append_rows(csv, pd.DataFrame(_score(output), columns=list(COLUMNS)))
+            rows = [read_csv(csv) if csv.exists() else None, pd.DataFrame(_score(output), columns=list(COLUMNS))]
+            files.write_csv(csv, pd.concat(rows), digits=None)
             print(*output.key, flush=True)
 
 

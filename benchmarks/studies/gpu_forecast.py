@@ -26,9 +26,9 @@ from gpu_scripts import Clones
 from pages import efficiency_rows
 from pages.forecast_errors import median_errors
 from scipy.optimize import least_squares
-from scripts import run_script
 from tqdm import tqdm
 
+from oasis.cli.programs import run_script
 from oasis.core import files, runs
 from oasis.errors import UserError
 from oasis.profiling.data_sheet import Gpu

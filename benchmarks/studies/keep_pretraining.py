@@ -26,9 +26,10 @@ from typing import Any, NamedTuple
 import numpy as np
 import pandas as pd
 import torch
-from scripts import check_report_files, run_script
+from study_tools import check_report_files
 from torch import Tensor, nn
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import charts, plotting

@@ -17,8 +17,7 @@ Arguments:
 from collections.abc import Iterator
 from pathlib import Path
 
-from scripts import run_script
-
+from oasis.cli.programs import run_script
 from oasis.core.files import records
 from oasis.core.files.manifest import check_result_folder
 from oasis.data import clips

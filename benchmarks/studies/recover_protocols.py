@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from reproduce import REPORTED, ReportedRow
-from scripts import run_script
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files import records
 from oasis.core.files.markdown import markdown_table

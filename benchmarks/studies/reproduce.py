@@ -24,10 +24,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from jaxtyping import UInt8
-from scripts import run_commands, run_script
+from study_tools import run_commands
 from torch import Tensor
 
 from oasis.cli.options import check_result_file
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files import records, tables
 from oasis.core.files.markdown import markdown_table

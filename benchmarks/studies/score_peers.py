@@ -15,9 +15,9 @@ from functools import partial
 from pathlib import Path
 
 import pandas as pd
-from scripts import run_script
 
 from oasis.cli.options import check_result_file
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files import cells, tables
 from oasis.score.registry import find

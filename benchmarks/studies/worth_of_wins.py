@@ -14,9 +14,10 @@ Arguments:
 
 from pathlib import Path
 
-from scripts import check_report_files, run_script
+from study_tools import check_report_files
 from wins import page, picture, printed, spreads
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import plotting

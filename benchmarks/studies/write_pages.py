@@ -16,9 +16,9 @@ from pages import oasis_paper
 from pages.efficiency_page import write_efficiency
 from pages.efficiency_rows import rows_of_traces
 from pages.readme import outdated_readme
-from scripts import run_script
 
 from oasis.benchmark.leaderboard import rows
+from oasis.cli.programs import run_script
 from oasis.cli.report import compare_files
 from oasis.core import files
 

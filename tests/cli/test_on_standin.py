@@ -100,7 +100,7 @@ QUICK_COMMANDS = {
     "summary keys": "upscale @clip.mkv @keys.mkv --model @model --routing @summaries.json --device cuda",
     "decoder tiles": "upscale @clip.mkv @wan.mkv --model @wan --device cuda --decoder-tile 9x9",
     "pipeline": "pipeline @model @clip.mkv",
-    "profiler": "profiler profile_decoder --device cuda --rounds 1 --latents 2x3x4 --width 2 --tile 3x3 --overlap 1",
+    "profiler": "profiler profile_model --device cuda --rounds 1 --model random-tiny --layers 1 --clip 1x16x24",
     "plan a training": f"train {TRAINING} --dry-run",
     "resume a training": f"stopped {TRAINING}",
 }
@@ -200,17 +200,8 @@ def test_profilers_run(device: Callable[..., str], workspace: Path) -> None:
             "--csv @attention.csv",
             f"profiler profile_model {common} --model random-tiny --layers 1 --clip 5x16x24 --fp8 --graph "
             "--csv @model.csv",
-            f"profiler profile_decoder {common} --latents 2x3x4 --width 2 --tile 3x3 --overlap 1 --graph",
-            f"profiler profile_pipeline {common} --clip @clip.mkv --model random-tiny --layers 1 --tile 5x16x24",
-            f"profiler profile_key_frames {common} --clip 5x24x32 --dtype float32",
-            "profiler profile_fp8 --device cuda --model @model --frames 1",
         ],
     )
-
-
-@pytest.mark.exhaustive
-def test_peers_are_profiled(device: Callable[..., str], workspace: Path) -> None:
-    check(device, workspace, ["profiler profile_peers --device cuda --rounds 1 --small --size 1x8x8"])
 
 
 @pytest.mark.exhaustive  # QUICK_COMMANDS chooses and runs them

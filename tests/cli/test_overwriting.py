@@ -67,11 +67,7 @@ def test_a_command_replaces_no_file_of_a_user(
     "command",
     [
         "profile_model --model random-tiny --layers 1 --clip 5x16x24 --csv notes.csv",
-        "profile_fp8 --csv notes.csv",
-        "profile_main_job --csv notes.csv",
-        "profile_degradation --csv notes.csv",
         "profile_overlap site --csv notes.csv",
-        "profile_training --csv notes.csv",
         "score_peers --data site --out notes.csv",
     ],
 )

@@ -5,7 +5,6 @@ import torch
 from hypothesis import example, given
 from hypothesis import strategies as st
 from mini_models import network
-from profile_fp8 import Rounded
 from small_models import small_oasis
 from torch import Tensor, nn
 
@@ -18,6 +17,15 @@ needs_cuda = pytest.mark.skipif(
     not torch.cuda.is_available() or torch.cuda.get_device_capability() < fp8.CAPABILITY,
     reason="needs a CUDA device with units for fp8",
 )
+
+
+class Rounded(fp8.Fp8Linear):
+    """The specification: weights and every token's activations rounded to fp8, then a product in float32."""
+
+    def forward(self, x: Tensor) -> Tensor:
+        rows = fp8.quantise_rows(x)
+        weight = self.weight.float() * self.scale
+        return nn.functional.linear(rows.values.float() * rows.scale, weight, self.bias.float()).to(x.dtype)
 
 
 def layer(inputs: int, outputs: int, *, dtype: torch.dtype = torch.bfloat16, seed: int = 0) -> nn.Linear:

@@ -33,8 +33,7 @@ PAGES = [
 ]
 JOBS = ("profilers", "studies", "checks", "experiments", "pytest_benchmarks")
 FOLDERS = ("analysis", "benchmarks", *(f"benchmarks/{job}" for job in JOBS))
-PATHS = sorted(path.relative_to(ROOT) for folder in FOLDERS for path in (ROOT / folder).glob("*.py"))
-FILES = [path for path in PATHS if not (ROOT / path).is_symlink()]
+FILES = sorted(path.relative_to(ROOT) for folder in FOLDERS for path in (ROOT / folder).glob("*.py"))
 SCRIPTS = [path for path in FILES if "__main__" in (ROOT / path).read_text(encoding="utf-8")]
 ENTRY_POINTS = SCRIPTS + [path for path in FILES if path.name.startswith("test_")]
 HELP = """
@@ -84,6 +83,10 @@ def _python(*arguments: str) -> str:
 def test_folders_around_the_package_are_no_packages(folder: str) -> None:
     assert (ROOT / folder).is_dir()
     assert not list((ROOT / folder).rglob("__init__.py"))
+
+
+def test_no_script_is_a_symbolic_link() -> None:
+    assert [path for path in FILES if (ROOT / path).is_symlink()] == []
 
 
 def test_no_two_files_of_tests_share_a_name() -> None:

@@ -5,20 +5,14 @@ import runpy
 import sys
 from pathlib import Path
 
-import profile_peers
 import pytest
 from messages import assert_mentions
-from mini_models import checkpoint
 
 from oasis.core.files import tables
 from oasis.core.files.dataframes import read_csv
-from oasis.core.runs.timing.results import TOTAL
 from oasis.data import builtin
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
-from oasis.model import cost
-from oasis.model.cost.operations import SumLevel, sums_by_level
-from oasis.routing.shares import THIRDS, read_or_build_table
 
 PROFILERS = Path(__file__).parents[3] / "benchmarks" / "profilers"
 
@@ -48,17 +42,7 @@ def run(monkeypatch: pytest.MonkeyPatch, door: str, *arguments: str) -> int:
         ("profile_attention.py", ["--backend", "ordered", "--routing", "frame", "--frames", ""], "ordered window"),
         ("profile_model.py", ["--graph"], "CUDA graph cpu"),
         ("profile_model.py", ["--fp8"], "fp8 CUDA 8.9"),
-        ("profile_fp8.py", ["--model", "none"], "model 'none'"),
-        ("profile_decoder.py", ["--width", "2", "--latents", "1x1x1", "--graph"], "CUDA graph"),
-        ("profile_decoder.py", ["--latents", "2x3"], "--latents 2x3"),
-        ("profile_decoder.py", ["--tile", "8"], "--tile 8"),
-        ("profile_decoder.py", ["--width", "2", "--overlap", "4"], "tile 8 4"),
-        ("profile_decoder.py", ["--width", "0"], "--width 0"),
-        ("profile_decoder.py", ["--vae", "none.safetensors"], "none.safetensors"),
         ("profile_model.py", ["--model", "none"], "model 'none'"),
-        ("profile_pipeline.py", ["--clip", "none.mp4"], "none.mp4"),
-        ("profile_pipeline.py", ["--tile", "0x1x1"], "--tile 0x1x1"),
-        ("profile_peers.py", ["--size", "33x180"], "--size 33x180"),
     ],
 )
 def test_wrong_input_is_one_sentence(
@@ -104,55 +88,6 @@ def test_a_profiler_prints_and_writes(
     fingerprint = tables.read_rows(out, tables.Timing)[1]
     assert (fingerprint["heads"], fingerprint["head_dim"]) == (3, 8)
     assert any("of the FLOPs" in finding for finding in fingerprint["findings"])
-
-
-def test_the_decoder_s_profile_says_first_that_weights_are_random(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    out = tmp_path / "rows.csv"
-    small = ["--latents", "2x1x4", "--width", "2", "--tile", "3x3", "--overlap", "1", "--rounds", "1", "--no-memory"]
-    assert run(monkeypatch, "profile_decoder.py", *small, "--device", "cpu", "--csv", str(out)) == 0
-    output = capsys.readouterr().out
-    assert output.startswith("RANDOM WEIGHTS") and "width 2" in output.splitlines()[0]
-    assert "latent frame" in output and "seam" in output
-    assert tables.read_rows(out, tables.Timing)[1]["weights"] == "RANDOM WEIGHTS"
-
-
-def test_what_fp8_costs_is_told_for_every_held_out_clip(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    folder = checkpoint(tmp_path / "little", layers=1)
-    assert run(monkeypatch, "profile_fp8.py", "--model", str(folder), "--frames", "1", "--device", "cpu") == 0
-    lines = [line.split() for line in capsys.readouterr().out.splitlines()]
-    means = {" ".join(line[1:-5]): [float(number) for number in line[-4:]] for line in lines if line[-5] == "mean"}
-    assert list(means) == ["float32", "fp8", "bfloat16", "bfloat16 with fp8"]
-    assert means["float32"][1:] == [0, float("inf"), 0]
-    assert 20 < means["fp8"][2] < 90 and 1e-4 < means["fp8"][3] < 0.1  # it differs, and not by much
-    assert sum(line[1] == "fp8" for line in lines) == 5
-
-
-@pytest.mark.exhaustive
-def test_methods_side_by_side_begin_with_what_they_are_not_and_ours_are_counted_as_shapes_say(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    out = tmp_path / "rows.csv"
-    small = ["--small", "--size", "9x8x12", "--rounds", "2", "--device", "cpu"]
-    assert run(monkeypatch, "profile_peers.py", *small, "--no-memory", "--csv", str(out)) == 0
-    first, *_, last = capsys.readouterr().out.splitlines()
-    assert first.startswith("RANDOM WEIGHTS") and last == str(out)
-    rows, fingerprint = tables.read_rows(out, tables.Timing)
-    names = list(profile_peers.network_builders(small=True))
-    expected = {TOTAL: "total", "encode": "unshuffle", "transformer": "dit", "decode": "decoder"}
-    assert [(row.subject, row.phase) for row in rows] == [(name, phase) for name in names for phase in expected]
-    assert {row.baseline for row in rows} == {names[0]} and fingerprint["not timed"] == {}
-    assert set(fingerprint["kernels"]) == set(fingerprint["flops"]) == set(fingerprint["parameters"]) == set(names)
-    for total, *steps in zip(*[iter(rows)] * 4, strict=True):
-        assert sum(row.p50 for row in steps) == pytest.approx(total.p50, rel=0.5)
-    for name, table in zip(names, (None, read_or_build_table(THIRDS, profile_peers.SMALL.name, 2, 12)), strict=False):
-        counted = sums_by_level(cost.operations(profile_peers.SMALL, (9, 8, 12), table))
-        assert fingerprint["flops"][name] == {
-            step: counted[SumLevel(phase)].executed for step, phase in expected.items()
-        }
 
 
 @pytest.mark.slow

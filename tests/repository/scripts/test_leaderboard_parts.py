@@ -5,7 +5,6 @@ from pathlib import Path
 
 import board_of_parts
 import pytest
-import scripts
 from bench_methods import use_cost_size
 from messages import raises_about
 from mini_models import moving

@@ -1,18 +1,15 @@
-"""The three profilers, small, from request to file and back."""
+"""The profilers of attention and of networks, small, from request to file and back."""
 
 import sys
 from pathlib import Path
 
-import numpy as np
 import profile_attention as attention
-import profile_designs as designs
 import profile_model as model
-import profile_pipeline as pipeline
 import pytest
 import torch
 import trends
 from messages import raises_about
-from mini_models import checkpoint, moving
+from mini_models import checkpoint
 from profiler import Profile, kernel_names
 from torch import Tensor
 from trends import fit_growth
@@ -21,10 +18,8 @@ from oasis.attention.patterns.grid import Grid
 from oasis.core.files import tables
 from oasis.core.runs import sections
 from oasis.core.runs.timing.results import TOTAL, TimingSetting
-from oasis.data.video.target import write_clip
 from oasis.model import fp8
 from oasis.model.oasis import Oasis
-from oasis.model.tiling import Tiling
 from oasis.routing.shares import THIRDS, patterns_by_shares
 
 ONCE = TimingSetting(rounds=2)
@@ -71,7 +66,7 @@ def test_a_network_s_phases_are_rows_and_give_amdahl_s_ceiling(tmp_path: Path) -
     assert rows[dense, TOTAL].frames == 5 and rows[routed, TOTAL].baseline == dense
     whole, part = rows[dense, TOTAL].p50, rows[dense, "dit/self-attention"].p50
     assert trends.amdahl_limits(result)[f"{dense} on 5x16x24"] == pytest.approx(whole / (whole - part))
-    assert trends.frame_rates(result, io=True)[f"{dense} on 5x16x24"] == pytest.approx(5 / whole)
+    assert trends.frame_rates(result)[f"{dense} on 5x16x24"] == pytest.approx(5 / whole)
     inside = sum(row.p50 for (name, phase), row in rows.items() if name == dense and phase.startswith("dit/"))
     assert inside == pytest.approx(rows[dense, "dit"].p50, rel=0.9)
     assert result.tokens == {"5x16x24": 2 * 8 * 12}
@@ -125,32 +120,6 @@ def test_fewer_layers_are_for_random_weights_only() -> None:
     for name, layers in (("tiny", 1), ("random-x", 1)):
         with pytest.raises(ValueError, match="layers is"):
             model.build_network(model.TimedNetwork(model=name, layers=layers))
-
-
-def test_the_pipeline_is_timed_as_decode_network_encode(tmp_path: Path) -> None:
-    folder, clip = checkpoint(tmp_path / "model"), tmp_path / "in.mkv"
-    write_clip(clip, moving(7, 16, 24), fps=25)
-    networks = model.networks_to_time(str(folder), ONCE, routings=["frame"])
-    result = pipeline.time_pipeline(Profile(setting=ONCE), networks, clip, suffix=".mkv", tiling=Tiling.of(5, 16, 24))
-    assert [row.phase for row in result.rows] == [TOTAL, "decode", "network", "encode"] * 2
-    assert {row.case for row in result.rows} == {"7x16x24"} and {row.frames for row in result.rows} == {7}
-    with_io, without = (trends.frame_rates(result, io=io) for io in (True, False))
-    assert list(with_io) == list(without) and all(without[name] > with_io[name] for name in with_io)
-
-
-def test_pipeline_phases_lie_side_by_side() -> None:
-    seconds = {TOTAL: 10.0, "encode": 9.0, "encode/network": 7.0, "encode/network/decode": 1.0}
-    result = pipeline.clock_with_separate_phases(lambda function: seconds)(lambda: None)
-    assert result == {TOTAL: 10.0, "decode": 1.0, "network": 6.0, "encode": 2.0}
-    assert list(pipeline.items_made_in_section("decode", iter(np.arange(3)))) == [0, 1, 2]
-
-
-def test_designs_that_were_trained_for_other_steps_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(designs.builtin, "builtin_clip_names", lambda split: ())
-    for _ in range(2):
-        designs.train_designs({}, 2, tmp_path, "cpu")
-    with raises_about("steps 2 3"):
-        designs.train_designs({}, 3, tmp_path, "cpu")
 
 
 def test_the_kernels_of_attention_are_named() -> None:

@@ -1,6 +1,6 @@
 """Measure the run-to-run variation of generated videos, and the error rates of `oasis verify --references`.
 
-    python benchmarks/checks/noise_of_runs.py GENERATED
+    python benchmarks/studies/noise_of_runs.py GENERATED
 
 GENERATED contains the reference videos of FastVideo's tests, whose commit history shows when the pipeline changed
 (`CASES`). All pairs of runs of a prompt are compared, with and without injected faults. Without GENERATED, the page and
@@ -26,8 +26,9 @@ from jaxtyping import UInt8
 from matplotlib.figure import Figure
 from numpy import ndarray
 from PIL import Image, ImageFilter
-from scripts import check_report_files, run_script
+from study_tools import check_report_files
 
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files.markdown import markdown_table
 from oasis.core.pages import plotting
@@ -263,7 +264,7 @@ def _variation_section(prompts: Sequence[Prompt]) -> Iterator[str]:
         "The data are 45 reference videos from the tests of [FastVideo](https://github.com/hao-ai-lab/FastVideo) "
         "(Apache-2.0), grouped by the version of the pipeline that generated them. PSNR is computed on RGB at full "
         f"resolution, on one frame in {EVERY}; brackets are 95 % confidence intervals over runs. "
-        "`benchmarks/checks/noise_of_runs.py` generates this page from [results/noise.csv](results/noise.csv)."
+        "`benchmarks/studies/noise_of_runs.py` generates this page from [results/noise.csv](results/noise.csv)."
     )
     yield ""
     rows = []
