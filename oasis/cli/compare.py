@@ -154,7 +154,7 @@ def _default_folder(path: Path) -> Path:
         raise UserError(f"{Path('runs').absolute()}: this folder is not writable; choose another with --out")
     name = f"compare-{path.absolute().stem}"
     previous_video = compared_video(default_folder(name, [path], claim=False))
-    if previous_video not in (None, path.resolve()):  # written via --out or by an older version, so it has no marker
+    if previous_video not in (None, path.resolve()):  # written via --out, so it has no marker
         default_folder(name, [str(previous_video)])
     return default_folder(name, [path])
 

@@ -7,6 +7,7 @@ from typing import Literal
 
 from oasis.attention.patterns.pairs import KERNELS
 from oasis.errors import UserError
+from oasis.model import legacy
 
 TEMPORAL_STRIDE = 4
 SPATIAL_STRIDE = 8
@@ -18,7 +19,7 @@ WAN_PATCH = (1, 2, 2)
 PAPER_WINDOW = "sliding-r1x2x2"
 """The paper's window of 3x5x5 tokens, centred on the query. reports/paper.md says how certain that reading is."""
 CELL_WINDOW = "window-3x5x5"
-"""Fixed cells of the same size, the default of older versions."""
+"""Fixed cells of the same size."""
 WAN_WIDTHS = (4, 4, 2, 1)
 """Widths of the Wan decoder's levels, in multiples of the base width."""
 BACKENDS = tuple(KERNELS)
@@ -202,7 +203,5 @@ TRAINED = ("tiny", "tiny-routed")
 """The bundled checkpoints. The second is the first, fine-tuned with its routing."""
 SMALL_WAN = Path(__file__).parents[1] / "assets" / "wan-small"
 """The weights of `WAN_SMALL` in this package, as a folder of diffusers."""
-LEGACY_MODELS = ("tiny@0a5279bf", "tiny-routed@c6a45b96")
-"""Legacy weights, identified by the first digits of their SHA-256. They are stored in `earlier/`."""
-MODELS = (*TRAINED, *(f"random-{preset}" for preset in PRESETS), *LEGACY_MODELS)
+MODELS = (*TRAINED, *(f"random-{preset}" for preset in PRESETS), *legacy.MODELS)
 """The names that `oasis.model.loading.load_model` knows."""

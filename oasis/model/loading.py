@@ -1,20 +1,17 @@
 """Build a model with random weights or load a checkpoint, and apply a routing table to it."""
 
 import dataclasses
-import json
 import os
-from importlib import metadata
 from pathlib import Path
-from urllib.parse import urlparse
-from urllib.request import url2pathname
 
 import torch
 
 from oasis.attention.capture.weights import sha256_of_state
-from oasis.core.files import existing_path, weights_folder
+from oasis.core.files import existing_path
 from oasis.errors import UserError
+from oasis.model import legacy
 from oasis.model.checkpoint import CONFIG, LoadedWeights, load, read_config
-from oasis.model.configs import LEGACY_MODELS, MODELS, PRESETS, TRAINED, OasisConfig
+from oasis.model.configs import MODELS, PRESETS, TRAINED, OasisConfig
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
 
@@ -22,8 +19,6 @@ NO_ROUTING = "none"
 """The value of --routing that makes every head dense."""
 _ROUTED_MODEL = "tiny-routed"
 _TRAINED_MARK = "trained_with"
-_LEGACY_TRAINED_MARKS = ("The weights were trained with it", "which these weights were trained on")
-"""Earlier versions recorded only in the model card that a model was trained with its routing."""
 _SEED = 0
 _ASSETS = Path(__file__).parents[1] / "assets"
 
@@ -67,7 +62,7 @@ def load_model(source: str | Path, table: RoutingTable | None = None, *, dense: 
     Args:
         source: "tiny" (the bundled model), "tiny-routed" (fine-tuned with a routing, which it uses by default),
             "random-tiny" or "random-wan-1.3b[-fast]" (seeded random weights), or the folder of a checkpoint.
-        table: A routing to apply. A table for a legacy "tiny" (see `LEGACY_MODELS`) loads those legacy weights.
+        table: A routing to apply. It also chooses among the versions of a bundled model's weights.
         dense: Leave "tiny-routed" without its routing.
 
     Returns:
@@ -76,8 +71,8 @@ def load_model(source: str | Path, table: RoutingTable | None = None, *, dense: 
     Raises:
         UserError: If the source is unknown or invalid, or the table does not fit it.
     """
-    if table is not None and (legacy_name := f"{source}@{table.weights_sha256[:8]}") in LEGACY_MODELS:
-        source = legacy_name
+    if table is not None:
+        source = legacy.model_with_weights(source, table.weights_sha256)
     loaded = _load_unrouted(source)
     if table is None and not dense and str(source).partition("@")[0] == _ROUTED_MODEL:
         table = packaged_routing(str(source))
@@ -108,14 +103,13 @@ def select_routing(source: str | Path, routing: RoutingTable | str | Path | None
 
 def trained_routing(source: str | Path) -> RoutingTable | None:
     """Return the routing that an OASIS model was trained with. A dense model may have a routing.json too."""
-    if source in (*MODELS, *LEGACY_MODELS):
+    if source in MODELS:
         return packaged_routing(str(source)) if str(source).partition("@")[0] == _ROUTED_MODEL else None
-    path, card, config = (Path(source, name) for name in ("routing.json", "README.md", CONFIG))
+    path, config = Path(source, "routing.json"), Path(source, CONFIG)
     if not (os.path.isfile(path) and config.is_file()):
         return None
     table = RoutingTable.load(path)
-    text = card.read_text(encoding="utf-8", errors="replace") if card.is_file() else ""
-    is_marked = table.rule.get(_TRAINED_MARK) or any(mark in text for mark in _LEGACY_TRAINED_MARKS)
+    is_marked = table.rule.get(_TRAINED_MARK) or legacy.card_names_routing(Path(source))
     return table if is_marked and table.weights_sha256 == read_config(config)[0].weights_sha256 else None
 
 
@@ -133,7 +127,7 @@ def find_config(source: str | Path) -> OasisConfig | None:
 
 
 def _load_unrouted(source: str | Path) -> LoadedWeights:
-    if source in (*TRAINED, *LEGACY_MODELS):
+    if source in (*TRAINED, *legacy.MODELS):
         folder = _packaged_folder(str(source))
         loaded = load(folder)
         if not loaded.weights_sha256.startswith(folder.name.partition("@")[2]):
@@ -166,27 +160,4 @@ def packaged_routing(name: str) -> RoutingTable:
 
 
 def _packaged_folder(name: str) -> Path:
-    """Return the folder of a trained model: in this package, or for weights of older versions outside it.
-
-    Those are looked for beside downloaded weights, and in the checkout that runs or from which pip installed.
-    """
-    if name in TRAINED:
-        return _ASSETS / name
-    folders = [weights_folder(), _ASSETS.parents[1] / "earlier", _installed_from() / "earlier"]
-    for folder in folders:
-        if (folder / name).is_dir():
-            return folder / name
-    raise FileNotFoundError(
-        f"{name}: these legacy weights are not installed; copy the folder earlier/{name} from a checkout of OASIS to "
-        f"{folders[0]}"
-    )
-
-
-def _installed_from() -> Path:
-    """Return the folder that pip installed this package from, or a nonexistent path if there is none."""
-    try:
-        note = metadata.distribution("oasis-vsr").read_text("direct_url.json")
-    except metadata.PackageNotFoundError:  # it runs from a checkout
-        note = None
-    url = urlparse(json.loads(note or "{}").get("url", ""))
-    return Path(url2pathname(url.path) if url.scheme == "file" else "/nowhere")
+    return _ASSETS / name if name in TRAINED else legacy.find_weights(name)

@@ -25,7 +25,7 @@ COLUMNS = (
     *("entropy_mean", "dist_t", "dist_xy", "self_mass", "queries", "dtype", "backend"),
 )
 DENSITY = "density"
-"""An optional column after `COLUMNS`; files of 0.1.0 lack it."""
+"""An optional column after `COLUMNS`."""
 IMPORTANCE = "importance"
 """An optional column: the output error estimated from gradients (`oasis profile --importance`)."""
 THUMBNAILS = "thumbnails"
@@ -70,7 +70,7 @@ def read_heads_by_shape(path: Path) -> dict[str, pd.DataFrame]:
 def split_by_shape(heads: pd.DataFrame) -> dict[str, pd.DataFrame]:
     """Return the checked tables that each get one routing, by the shape of their first layer.
 
-    That is the whole table, except for one of an earlier version whose layers differ. It has no FLOPs to weigh them
+    That is the whole table, except for one whose layers differ and have no names. It has no FLOPs to weigh them
     by, so the layers of each shape stay apart, numbered from 0 as for a routing with `layers=`.
     """
     shapes = shapes_of(heads)

@@ -63,7 +63,7 @@ def load_trained_model(model: str, routing: Path | None, preset: Preset) -> Oasi
         )
     if preset.config.velocity and not (loaded.config.velocity or trained):
         warnings.warn(
-            f"--start {model} was converted by an older version, which treats Wan's velocity as the clean latents; "
+            f"--start {model} treats Wan's velocity as the clean latents; "
             "run `oasis convert` again for a much better initialisation",
             stacklevel=2,
         )

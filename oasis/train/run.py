@@ -25,7 +25,7 @@ from oasis.model.configs import MODELS, OasisConfig
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.routing import RoutingTable
-from oasis.train import memory_estimate, sanity_checks, state
+from oasis.train import legacy, memory_estimate, sanity_checks, state
 from oasis.train.dataset import BUILTIN_SHAPE, CropSource, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
 from oasis.train.forecast import Forecast, matmul_speed, repeats_per_crop
@@ -36,7 +36,6 @@ from oasis.train.perceptual import load_features
 from oasis.train.selection import held_out_videos
 from oasis.train.shards import Shards
 from oasis.train.stages import (
-    LEGACY_PRESETS,
     PRESETS,
     SCHEDULES,
     Preset,
@@ -52,8 +51,6 @@ from oasis.train.videos import fingerprints_of_videos, hashes_of_videos, holds_c
 SEED = 2026
 MAX_REPEATS = 50
 """How often a pretrained transformer may see a crop without a warning."""
-_PLAN = 2
-"""Marks a run.json that uses the current form of its preset, rather than `LEGACY_PRESETS`."""
 _PACKAGES = ("torch", "numpy", "av", "diffusers", "opencv-python-headless")
 
 
@@ -117,25 +114,14 @@ class TrainingSettings:
         return preset.routed if self.routing is not None else preset.stages
 
     def chosen_preset(self, folder: Path) -> Preset:
-        """Return the preset with these overrides, in its legacy form if an older version started the run."""
-        preset = LEGACY_PRESETS[self.preset] if self.uses_legacy_preset(folder) else PRESETS[self.preset]
+        """Return the preset with these overrides, in the form in which the run in `folder` began with it."""
+        preset = legacy.preset_of_run(self.preset, folder, None if self.stages else self.shards) or PRESETS[self.preset]
         return replace(
             preset,
             schedule=SCHEDULES[self.schedule] if self.schedule else preset.schedule,
             bf16=preset.bf16 if self.bf16 is None else self.bf16,
             features=self.features or preset.features,
         )
-
-    def uses_legacy_preset(self, folder: Path) -> bool:
-        """Return whether the run in `folder`, or else the shards, were made with the legacy form of the preset."""
-        if self.preset not in LEGACY_PRESETS:
-            return False
-        if (folder / SETTINGS_FILE).is_file():
-            return read_run_record(folder).get("plan") != _PLAN
-        if self.shards is None or self.stages is not None:
-            return False
-        legacy_sizes = {size.name for size in sizes_of(LEGACY_PRESETS[self.preset].stages)}
-        return legacy_sizes == set(Shards(self.shards).index["counts"])
 
 
 def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], list[str]]:
@@ -182,7 +168,7 @@ def run_training(
             Store(folder).check_settings(
                 _settings_record(settings, preset, plan, source),
                 made_on=_machine_record(settings.device, group.world),
-                plan=None if settings.uses_legacy_preset(folder) else _PLAN,
+                plan=legacy.plan_of_run(settings.preset, folder, None if settings.stages else settings.shards),
             )
             with keeping_replaced(folder, [folder / "stages.json"]):
                 write_stages(folder / "stages.json", plan)
@@ -313,7 +299,7 @@ def _initial_model(
             reopen_gates(model, source, plan[0].sizes[0], settings.seed)
         return model
     if resumes:
-        config = preset.config if state.has_skip(folder) else replace(preset.config, skip=False, velocity=False)
+        config = legacy.config_of_state(preset.config, folder)
         return network_without_values(config).to_empty(device=device_of_process(settings.device))
     sizes = tuple(sizes_of(plan))
     model = new_model(preset, source, sizes, settings.seed)

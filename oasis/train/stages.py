@@ -204,9 +204,14 @@ SCHEDULES = {
     name: Schedule(name=name, points=points.as_type(tuple[tuple[float, float], ...]))
     for name, points in _FILE.pop("schedules").mapping().items()
 }
-_OPTIONAL = ("rule", "features", "crops", "trial")
-LEGACY_PRESETS = {
-    name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.pop("earlier").mapping().items()
-}
-"""Legacy forms of the presets, for runs and shards made by older versions."""
-PRESETS = {name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.items()}
+
+
+def read_presets(fields: Mapping[str, Field]) -> dict[str, Preset]:
+    """Return the presets of a part of presets.yaml."""
+    optional = ("rule", "features", "crops", "trial")
+    return {name: preset.as_dataclass(Preset, optional=optional) for name, preset in fields.items()}
+
+
+SUPERSEDED = _FILE.pop("earlier").mapping()
+"""The part of presets.yaml that only `legacy` reads."""
+PRESETS = read_presets(_FILE)

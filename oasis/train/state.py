@@ -116,12 +116,6 @@ def load(folder: Path, *, mmap: bool = False) -> TrainingState | None:
         ) from error
 
 
-def has_skip(folder: Path) -> bool:
-    """Return whether the network of a stored state has a linear skip; older versions gave Wan's none."""
-    state = load(folder, mmap=True)
-    return state is not None and any(name.startswith("skip.") for name in state.model)
-
-
 def restore_optimiser(optimiser: torch.optim.Optimizer, state: dict[str, Any]) -> None:
     """Load an optimiser's state of whole tensors, sharded as the parameters are."""
     parameters = [parameter for group in optimiser.param_groups for parameter in group["params"]]

@@ -21,9 +21,9 @@ from oasis.data import builtin
 from oasis.data.video.tensors import frames_to_tensor
 from oasis.heads import probe
 from oasis.heads.models.dit import OasisAdapter, network_input, token_grid
-from oasis.model import loading
+from oasis.model import legacy, loading
 from oasis.model.checkpoint import LoadedWeights, save
-from oasis.model.configs import LEGACY_MODELS, TINY, TRAINED
+from oasis.model.configs import TINY, TRAINED
 from oasis.model.loading import load_model, mark_as_trained
 from oasis.model.oasis import Oasis
 from oasis.routing import FRAME, RoutingTable, decide
@@ -55,7 +55,7 @@ def test_assets_are_small() -> None:
 
 @pytest.mark.slow
 def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: LoadedWeights) -> None:
-    for name in LEGACY_MODELS:
+    for name in legacy.MODELS:
         digits = load_model(name).weights_sha256
         assert digits.startswith(name.partition("@")[2]) and digits != tiny.weights_sha256
         table = loading.packaged_routing("tiny-routed@c6a45b96")
@@ -66,11 +66,11 @@ def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: LoadedWeig
 def test_earlier_weights_are_found_where_the_package_came_from_or_where_the_user_put_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    name, checkout = LEGACY_MODELS[0], Path(__file__).parents[2]
+    name, checkout = legacy.MODELS[0], Path(__file__).parents[2]
     note = SimpleNamespace(read_text=lambda file: json.dumps({"url": checkout.as_uri(), "dir_info": {}}))
-    monkeypatch.setattr(loading, "_ASSETS", tmp_path / "site-packages" / "oasis" / "assets")
+    monkeypatch.setattr(legacy, "_CHECKOUT", tmp_path / "site-packages")
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path))
-    monkeypatch.setattr(loading.metadata, "distribution", lambda distribution: note)
+    monkeypatch.setattr(legacy.metadata, "distribution", lambda distribution: note)
     assert loading._packaged_folder(name) == checkout / "earlier" / name
     note.read_text = lambda file: None  # it came from an index
     with raises_about(f"earlier/{name} {tmp_path}", FileNotFoundError):

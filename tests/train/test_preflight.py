@@ -21,11 +21,12 @@ from oasis.profiling.trace.reading import read_run
 from oasis.train import loop, memory_estimate, state
 from oasis.train.dataset import ClipCrops, Corpus
 from oasis.train.forecast import Forecast, repeats_per_crop
+from oasis.train.legacy import PRESETS as LEGACY_PRESETS
 from oasis.train.losses import Objective
 from oasis.train.parallel import Processes
 from oasis.train.run import TrainingSettings, run_training
 from oasis.train.shards import Shards, count_crops, write_shards
-from oasis.train.stages import LEGACY_PRESETS, PRESETS, CropSize, sizes_of, sizes_without_pixels, write_stages
+from oasis.train.stages import PRESETS, CropSize, sizes_of, sizes_without_pixels, write_stages
 
 FULL, SMALL = PRESETS["wan-1.3b"], PRESETS["wan-small"]
 LATENT = replace(SMALL.stages[0], steps=2, sizes=(CropSize(batch=2, frames=5, height=48, width=32),))

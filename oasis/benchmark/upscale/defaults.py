@@ -13,7 +13,8 @@ from oasis.core.runs.store import SETTINGS_FILE
 from oasis.data import weights
 from oasis.data.outputs import record_path
 from oasis.errors import UserError
-from oasis.model.configs import LEGACY_MODELS, PRESETS, TRAINED
+from oasis.model import legacy as model_legacy
+from oasis.model.configs import PRESETS, TRAINED
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
 
@@ -106,7 +107,7 @@ def _known_network(settings: Mapping[str, Any]) -> str | None:
         return str(settings["model"])
     # A user's model may share a name with a bundled one, so compare the weights.
     hashes = {name: packaged_routing(name).weights_sha256 for name in TRAINED}
-    hashes |= {name: name.partition("@")[2] for name in LEGACY_MODELS}
+    hashes |= {name: name.partition("@")[2] for name in model_legacy.MODELS}
     return next((name for name, start in hashes.items() if settings.get("weights_sha256", "").startswith(start)), None)
 
 

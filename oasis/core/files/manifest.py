@@ -55,7 +55,7 @@ def check_result_folder(folder: Path, command: str, *records: str) -> Path:
 def keeping_edits(folder: Path, patterns: Collection[str] = TABLES, *, owner: str = "") -> Iterator[None]:
     """Let a block write the tables and figures of a folder again. Those that were edited go to `folder`/replaced-N.
 
-    A file counts as edited unless the manifest has its hash, so those of earlier versions are kept once too.
+    A file counts as edited unless the manifest has its hash.
 
     Args:
         folder: The result folder.

@@ -14,7 +14,7 @@ def default_folder(name: str, made_of: Sequence[Path | str], *, claim: bool = Tr
     """Return runs/NAME, or runs/NAME-2 and so on if that folder holds the results of other inputs.
 
     Different inputs can have the same name, such as "out" or "model". With `claim`, the folder is created and its
-    inputs are recorded atomically, so that concurrent runs get separate folders. A legacy folder without that record is
+    inputs are recorded atomically, so that concurrent runs get separate folders. A folder without that record is
     reused.
     """
     for number in itertools.count(1):

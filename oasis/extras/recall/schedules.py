@@ -54,7 +54,7 @@ class Needs:
 
         A head that was not measured at some step gets its maximum over the other steps.
         """
-        column = column if column in self.rows else "needed"  # older versions recorded only `needed`
+        column = column if column in self.rows else "needed"  # the only column that every table has
         table = self.rows.pivot_table(column, "step", ["layer", "head"], "max")
         values = self.for_run(table.fillna(table.max()).to_numpy())
         keys = [(step, layer, head) for step in self.steps for layer, head in table.columns]

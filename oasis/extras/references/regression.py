@@ -346,9 +346,6 @@ def metadata_differences(references: Sequence[Sketch], new: Sketch) -> list[str]
 def not_compared(references: Sequence[Sketch], new: Sketch) -> Iterator[str]:
     """Yield a note for each part of a run that the comparison does not cover."""
     if new.opacity and not any(run.form for run in references):
-        yield (
-            "its alpha channel is not compared, because the references were recorded by an older version; record "
-            "them again"
-        )
+        yield ("its alpha channel is not compared, because the references have no record of one; record them again")
     if new.form.get("sound", "none") != "none":
         yield "only the channels and sample rate of its audio are compared, not the content"

@@ -39,8 +39,8 @@ class Sketch:
     and rows, which reveal seams.
 
     `pictures` are thumbnails of the frames in `numbers`, and `sha256` hashes all colour values. `form` and `overshoot`
-    are as in `Content`; sketches from older versions have no `form`. `opacity` is the sketch of the alpha channel, or
-    None if the run is opaque.
+    are as in `Content`; an empty `form` is unknown. `opacity` is the sketch of the alpha channel, or None if
+    the run is opaque.
     """
 
     shape: tuple[int, int, int, int]

@@ -96,7 +96,7 @@ def repair_video(
             """Restore the bad frames of a stretch, reusing saved frames if they exist."""
             span, numbers = planned[number]
             extent = [numbers[0], numbers[-1] + 1]
-            if notes.get(number, {}).get("frames") != extent:  # missing, or split differently by an older version
+            if notes.get(number, {}).get("frames") != extent:  # missing, or of other frames
                 defects = {bad - span.start: defect for bad, defect in job.bad.items() if bad in span}
                 indices = [bad - span.start for bad in numbers]
                 new_frames = restore_frames(loaded.model, list(frames), defects, indices)

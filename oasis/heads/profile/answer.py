@@ -110,7 +110,7 @@ def _psnr(mse: float) -> str:
 
 def _row(label: str, measured: Mapping[str, Any], comparison: Mapping[str, Any]) -> tuple[str, ...]:
     ratio = measured["time_ratio"]
-    spreads = measured.get("ratio_spread"), comparison.get("dense_spread")  # earlier versions stored none
+    spreads = measured.get("ratio_spread"), comparison.get("dense_spread")
     seconds = format_measured(
         ratio * comparison["dense_seconds"], None if None in spreads else math.hypot(*filter(None, spreads))
     )

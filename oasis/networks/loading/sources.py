@@ -11,7 +11,7 @@ from oasis import networks
 from oasis.core.runs import user_code
 from oasis.errors import UserError
 from oasis.model import spandrel
-from oasis.model.configs import LEGACY_MODELS, MODELS
+from oasis.model.configs import MODELS
 from oasis.networks.spec import ModelSpec
 
 Kind: TypeAlias = Literal["published", "spandrel", "onnx", "oasis", "reduced", "diffusers", "code"]
@@ -31,7 +31,7 @@ def kind_of(source: str) -> Kind:
     path = Path(source)
     if source in networks.NAMES:
         return "published"
-    if source in MODELS or source in LEGACY_MODELS:
+    if source in MODELS:
         return "oasis"
     if source.startswith(DIFFUSERS_PREFIX):
         return "diffusers"
@@ -76,6 +76,6 @@ def with_absolute_paths(spec: ModelSpec) -> ModelSpec:
         source = f"{os.path.abspath(parts[0])}:{parts[1]}" if parts[0].endswith(".py") else source
     elif source.startswith(DIFFUSERS_PREFIX):
         source = DIFFUSERS_PREFIX + os.path.abspath(source.removeprefix(DIFFUSERS_PREFIX))
-    elif source not in (*networks.NAMES, *MODELS, *LEGACY_MODELS):
+    elif source not in (*networks.NAMES, *MODELS):
         source = os.path.abspath(source)
     return replace(spec, source=source, weights=spec.weights and os.path.abspath(spec.weights))

@@ -15,7 +15,7 @@ from oasis.core import files
 from oasis.core.runs.user_code import split_reference
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
-from oasis.model.configs import LEGACY_MODELS, MODELS
+from oasis.model.configs import MODELS
 from oasis.model.loading import load_model, trained_routing
 from oasis.networks.deploy.dispatch import remove_graphs
 from oasis.networks.inference import root_of
@@ -42,7 +42,7 @@ def save_architecture(folder: Path, original: LoadedModel) -> dict[str, Any]:
     elif (kind := kind_of(spec.source)) == "code":
         spec, code = save_code(folder, original, spec)
         return {"original": spec.to_json(), "code": code}
-    elif spec.source not in (*networks.NAMES, *MODELS, *LEGACY_MODELS):
+    elif spec.source not in (*networks.NAMES, *MODELS):
         prefix = DIFFUSERS_PREFIX if kind == "diffusers" else ""
         _copy_original(Path(spec.source.removeprefix(prefix)), folder / _COPIES[kind], with_folders=kind != "oasis")
         is_routed = kind == "oasis" and trained_routing(spec.source) is not None
@@ -71,7 +71,7 @@ def load_architecture(folder: Path, recipe: Mapping[str, Any], load: Loader) -> 
             raise
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise UserError(f"{folder} has no valid recipe ({error!r}); run `oasis redundancy` again") from error
-    if spec.source in (*MODELS, *LEGACY_MODELS):
+    if spec.source in MODELS:
         return load(spec).model
     spec = replace(spec, source=_locate(folder, spec.source, is_legacy=is_legacy))
     return _load_copy(spec, load, is_routed=bool(recipe.get("routed")))

@@ -34,6 +34,7 @@ from oasis.model.oasis import Oasis
 from oasis.routing import decide
 from oasis.routing.heads import PATTERNS, read_heads
 from oasis.routing.rules import Choices
+from oasis.train import legacy as training_legacy
 from oasis.train import run as training
 from oasis.train import stages
 from oasis.train.ablation import heldout, quality
@@ -105,18 +106,11 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
     names = ("study", "preset", "seeds", "device", "parts", "profiled", "patterns", "schedule", "recipes")
     settings = {name: getattr(request, name) for name in names}
     settings |= {"model": request.studied_model, "start": request.start, "arms": request.arms}
-    legacy_settings = asdict(request) | {
-        "model": request.studied_model,
-        # 0.1.0 trained schedules from scratch, also where a model was named.
-        "start": request.start if request.study == "schedule" else None,
-        "shards": record["crops"],
-        "stages": record["stages"],
-        "weights_sha256": record["weights_sha256"],
-    }
-    results = (*_WORK_ENTRIES, *(request.recipes or ()))
-    Store(work).check_settings(
-        record | settings, code_version.current(), earlier_settings=legacy_settings, results=results
+    stored_form = training_legacy.ablation_settings(
+        asdict(request) | {"model": request.studied_model, "start": request.start}, record
     )
+    results = (*_WORK_ENTRIES, *(request.recipes or ()))
+    Store(work).check_settings(record | settings, code_version.current(), earlier_settings=stored_form, results=results)
 
 
 def _ablation_rows(

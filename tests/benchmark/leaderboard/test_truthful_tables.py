@@ -13,7 +13,8 @@ from oasis.benchmark.leaderboard import datasets, figures, paper_table, rows, si
 from oasis.benchmark.leaderboard.scored_dataset import DEMONSTRATION_WEIGHTS
 from oasis.core.pages.escaping import LATEX_CHARACTERS, escape_latex
 from oasis.core.pages.html import file_name
-from oasis.model.configs import LEGACY_MODELS, TRAINED
+from oasis.model import legacy as model_legacy
+from oasis.model.configs import TRAINED
 from oasis.model.loading import packaged_routing
 
 TINY = DEMONSTRATION_WEIGHTS[0] + "0" * 56
@@ -92,7 +93,9 @@ def test_the_weights_decide_which_method_was_tuned_on_vid4(tmp_path, name, card,
 
 
 def test_the_hashes_of_all_packaged_weights_are_known():
-    hashes = [packaged_routing(name).weights_sha256[:8] for name in TRAINED] + [name[-8:] for name in LEGACY_MODELS]
+    hashes = [packaged_routing(name).weights_sha256[:8] for name in TRAINED] + [
+        name[-8:] for name in model_legacy.MODELS
+    ]
     assert set(hashes) <= set(DEMONSTRATION_WEIGHTS)
 
 

@@ -20,7 +20,7 @@ BUDGETS = {
     "budget importance": "importance",
     "budget harm": "latent_mse",
 }
-"""The loss that each budget routing minimises, by its name in the column `arm`. Older runs lack `importance`."""
+"""The loss that each budget routing minimises, by its name in the column `arm`."""
 RANDOM, RANDOM_AT_COST = "random, same numbers", "random, same cost"
 INVERSE = {"inverse KL": "kl_mean", "inverse harm": "latent_mse"}
 """Controls."""

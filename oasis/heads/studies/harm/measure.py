@@ -136,9 +136,7 @@ def write_harm_tables(
         batches.append(Batch(variants, functools.partial(_output_changes, number=layer, patterns=patterns)))
     results = ablation.execute(batches, clip_count, store, workers=workers, engine=engine)
     settings |= {"grid": [grid.t, grid.h, grid.w]}
-    # A run that an earlier version began keeps its columns, because `oasis frontier` checks the file's hash.
-    is_new = not any("harms" in part for part in results)
-    statistics = functools.partial(ablation.head_statistics, loaded_clips, patterns, importance=is_new)
+    statistics = functools.partial(ablation.head_statistics, loaded_clips, patterns)
     heads_csv = store.record("heads", lambda: {"csv": files.csv_of_dataframe(statistics(), 9)})["csv"]
     changes = [tables.OutputChange(**row) for part in results for row in part["changes"]]
     rows = [_harm_rows(part) for part in results]  # each in the order of `planned`
@@ -152,8 +150,7 @@ def write_harm_tables(
 
 def _harm_rows(record: dict[str, Any]) -> Iterator[tables.Harm]:
     """Yield the rows of harms.csv from the record of one batch."""
-    yield from (tables.Harm(**row) for row in record.get("harms", ()))  # as earlier versions cached them
-    for row in record.get("rows", ()):
+    for row in record["rows"]:
         dense, ablated = row.pop("psnr_y_dense"), row.pop("psnr_y")
         yield tables.Harm(**row, psnr_y_loss=None if dense is None else dense - ablated)
 

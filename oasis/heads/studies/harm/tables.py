@@ -38,7 +38,7 @@ STATISTICS = {
     "depth": "remaining layers (control)",
     "random": "random (control)",
 }
-"""Predictors of the ablation error and their labels, in the order of correlations.csv. Older runs lack `importance`."""
+"""Predictors of the ablation error and their labels, in the order of correlations.csv."""
 CONTROLS = ("depth", "random")
 HARMS = ("latent_mse", "pixel_mse", "psnr_y_loss")
 GROUPS = ("pair, one layer", "pair, two layers", "layer")

@@ -31,7 +31,7 @@ def write_page(folder: Path, record: Mapping[str, Any]) -> Section:
         folder,
         "reach",
         figures={
-            **({"heads": partial(draw_heads, by_head)} if len(by_head) else {}),  # 0.1.0 measured all heads together
+            **({"heads": partial(draw_heads, by_head)} if len(by_head) else {}),
             "reach": partial(draw_clips, losses),
         },
         record=record,

@@ -25,6 +25,7 @@ from oasis.heads import probe
 from oasis.heads.models import PREFIX, ModelAdapter, load
 from oasis.heads.models.dit import OasisAdapter
 from oasis.heads.studies.degraded import degrade
+from oasis.heads.studies.stability import legacy
 from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.routing import shares as routings
 from oasis.routing.heads import PATTERNS, read_heads
@@ -132,7 +133,7 @@ def probe_conditions(
     }
     store = Store(folder)
     store.check_settings(settings, code_version.current())
-    _remove_unsure_tables(folder)
+    legacy.remove_unsure_tables(folder)
     clean = cache(lambda name: builtin.render_clip(name, degraded=False).hr)
     tables = dict[str, Path]()
 
@@ -191,10 +192,3 @@ def _prepare_clip(
         height, width = condition.crop
         return crop_enlarged(frames, ClipSelection(frames=condition.frames, crop=(SCALE * height, SCALE * width)))
     return crop_centre(frames, ClipSelection(frames=condition.frames, crop=condition.crop), scale)
-
-
-def _remove_unsure_tables(folder: Path) -> None:
-    """Remove the condition tables that version 0.1.0 wrote, because they may belong to another model."""
-    for key in folder.glob("*/*/key.json"):
-        key.with_name("heads.csv").unlink(missing_ok=True)
-        key.unlink()
