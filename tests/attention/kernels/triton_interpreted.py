@@ -187,6 +187,19 @@ def test_a_layer_with_many_summary_keys_is_computed_in_parts(
     assert launched.count("summarise_clusters") == 2
 
 
+def test_more_windows_than_cuda_allows_on_one_axis_continue_on_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    grids, run = {}, launch.launch
+
+    def noting_launch(kernel, programs, arguments, **options) -> None:
+        grids[kernel.__name__] = programs
+        run(kernel, programs, arguments, **options)
+
+    monkeypatch.setattr(launch, "MAX_PROGRAMS", 3)
+    monkeypatch.setattr(launch, "launch", noting_launch)
+    check(*draw(), [SUMMARY])
+    assert grids["average_queries"] == (1, 3, 2)  # for 4 windows
+
+
 @EXHAUSTIVE
 def test_the_estimate_counts_the_products_that_the_kernels_compute(monkeypatch: pytest.MonkeyPatch) -> None:
     computed, counted, dot, run = Counter(), Counter(), InterpreterBuilder.create_dot, launch.launch

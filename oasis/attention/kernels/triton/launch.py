@@ -19,6 +19,8 @@ from .plan import Plan, guard_bits, layout, plans
 
 SEED_ROWS, KEY_ROWS, WINDOW_ROWS = 16, 128, 64
 """The seeds, keys and windows of one program of the kernels that build summaries."""
+MAX_PROGRAMS = 65_535
+"""CUDA's limit for the second and the third axis of a launch."""
 COMPILER_OPTIONS = {"num_stages": 2, "enable_fp_fusion": True}
 """Two stages of prefetched keys fit the shared memory of every supported GPU."""
 Arguments = dict[str, Any]
@@ -64,7 +66,8 @@ def _build_summaries(arguments: Arguments, plan: Plan, grid: Grid) -> None:
     arguments |= _buffers(plan, blocks, arguments["D"], like=arguments["k"])
     arguments |= {"heads": plan.summary_table, "blocks": blocks, "visible": _visible(arguments["key_bias"], grid)}
 
-    launch(summaries.average_queries, (heads, windows), arguments, STEP=64, num_warps=8)
+    window_programs = heads, min(windows, MAX_PROGRAMS), cdiv(windows, MAX_PROGRAMS)
+    launch(summaries.average_queries, window_programs, arguments, STEP=64, num_warps=8)
     launch(summaries.project_seeds, (heads, cdiv(clusters, SEED_ROWS)), arguments, ROWS=SEED_ROWS, STEP=16, num_warps=4)
     launch(summaries.assign_keys, (heads, blocks), arguments, ROWS=KEY_ROWS, STEP=64, num_warps=8)
     arguments["starts"] = arguments["counts"].cumsum(0, dtype=torch.int32)

@@ -36,7 +36,7 @@ def average_queries(
 ):  # fmt: skip
     """Store the mean query of one window, without padding, and reset its highest score."""
     head, first_window, windows, _, _, _, _, window_spans = table_row(heads)
-    window = tl.program_id(1)
+    window = tl.program_id(2) * tl.num_programs(1) + tl.program_id(1)
     if window >= windows:
         return
     q, stride = locate_head(q, layout, head, QUERY, UNIT)
