@@ -81,6 +81,7 @@ nav:
       - Routing: reports/studies/routing.md
       - Redundancy atlas: reports/redundancy.md
       - The paper, claim by claim: reports/paper.md
+      - How OASIS measures: reports/studies/measuring.md
       - What has run: reports/studies/tested.md
   - Development:
       - Contributing: CONTRIBUTING.md
