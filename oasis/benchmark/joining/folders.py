@@ -60,7 +60,7 @@ def join(folders: Sequence[Path], out: Path) -> list[str]:
                 metrics[_write_scores(file, staging)] = sorted({score.measure for score in file.rows})
         _write_costs(sources, staging)
         for source in reversed(sources):
-            _copy_images(source, staging)
+            _copy_files(source, staging)
         rows.load(staging / "results", staging / "methods")  # it rejects what cannot share a table
         write_experiment(union, sources, _record_of(union, sources, metrics, out), staging, out)
         lines = [f"- {escape_markdown(verdict)}." for verdict in union.verdicts] or ["No method is in two folders."]
@@ -92,8 +92,8 @@ def _write_costs(sources: Sequence[Source], staging: Path) -> None:
         rows.write_costs(rows.costs_path(staging / "results", name), fullest)
 
 
-def _copy_images(source: Source, staging: Path) -> None:
-    """Copy the example frames of a folder's rows, and the pixels of its figures."""
+def _copy_files(source: Source, staging: Path) -> None:
+    """Copy the example frames of a folder's rows, the pixels of its figures, and its routings."""
     for path in sorted(source.folder.glob("frames/*/*/*.png")):
         method, (dataset, clip, _) = path.stem.removesuffix(SLICE), path.parts[-3:]
         if method in source.names or method == GT_NAME:
@@ -101,8 +101,9 @@ def _copy_images(source: Source, staging: Path) -> None:
             name = source.names.get(method, method) + path.name.removeprefix(method)
             folder = staging / "frames" / (source.dataset(exact) + dataset.removeprefix(exact))
             storing.write_if_changed(folder / clip / name, path.read_bytes())
-    if (source.folder / "crops").is_dir():
-        shutil.copytree(source.folder / "crops", staging / "crops", dirs_exist_ok=True)
+    for name, target in (("crops", Path("crops")), (storing.ROUTINGS, source.routings)):
+        if (source.folder / name).is_dir():
+            shutil.copytree(source.folder / name, staging / target, dirs_exist_ok=True)
 
 
 def _submit(union: Union, board: Source, out: Path) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from oasis.benchmark.experiment import paths
 from oasis.benchmark.experiment.record import RecordedRow, RunRecord
+from oasis.benchmark.experiment.storing import ROUTINGS
 from oasis.benchmark.joining.reproduction import MethodRun, ScoreFile
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.conditions import FIRST_FRAMES
@@ -16,6 +17,7 @@ from oasis.benchmark.paper.contents import Selection
 from oasis.benchmark.paper.writing import stored_selection
 from oasis.benchmark.request import BenchRequest
 from oasis.core.files import tables
+from oasis.core.pages.html import file_name
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.profiling.record import CostRecord
@@ -49,8 +51,15 @@ class Source:
         """Return the name that one of its datasets has in the join."""
         return self.renamed.get(name, name)
 
+    @property
+    def routings(self) -> Path:
+        """Where the join has the copies of its routings."""
+        return Path(ROUTINGS, file_name(self.label))
+
     def moved(self, path: str, out: Path) -> str:
         """Return a path of its experiment or record as the join in `out` has it."""
+        if Path(path).parts[:1] == (ROUTINGS,):
+            return str(self.routings / Path(path).relative_to(ROUTINGS))
         return path if path.startswith(("${", "~")) else paths.into(out)(os.path.normpath(self.folder / path))
 
     def run_of(self, row: RecordedRow) -> MethodRun:

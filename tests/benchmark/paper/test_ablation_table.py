@@ -1,5 +1,6 @@
 """Sweeps of routings and their random controls, for models and scripts."""
 
+import shutil
 import sys
 from pathlib import Path
 
@@ -156,3 +157,17 @@ def test_each_part_of_a_split_table_has_the_settings_and_its_own_marks():
     text = latex_file([Float(table, "Ablation.", ["tab:a"], key_columns=1, marks=["Deviations"])], {})
     assert text.count("Ours & 0.45 &") == text.count(r"\begin{tabular}") > 1
     assert text.count("0.8953") == 14 and "(continued). Deviations." in text and "sampling" not in text
+
+
+def test_runs_on_two_datasets_join_in_one_ablation_that_runs_without_them():
+    shutil.copytree("data", "other")
+    sweep = ["--method", "Ours=little", "--routing", "heads/heads.csv:budget:ratio={R}", "--vary", "R=0.6"]
+    for name in ("data", "other"):
+        assert main(["bench", "--data", name, *BENCH[3:], *sweep, "--out", f"of-{name}"]) == 0
+    assert main(["report", "--folder", "of-data", "--folder", "of-other", "--out", "both"]) == 0
+    table = Path("both/ablation.tex").read_text()
+    assert table.count(r"\begin{tabular}") == 1 and all(f"{{c}}{{{name}}}" in table for name in ("data", "other"))
+    values = pd.read_csv("both/ablation.csv")
+    shutil.rmtree("of-data"), shutil.rmtree("of-other")
+    assert main(["bench", "--config", "both/experiment.yaml", "--workers", "1"]) == 0
+    pd.testing.assert_frame_equal(pd.read_csv("both/ablation.csv"), values)
