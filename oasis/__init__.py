@@ -57,7 +57,7 @@ _MODULES_OF_FUNCTIONS = {
     "head_importance": "oasis.heads.importance",
     "load_model": "oasis.networks.loader",
     "profile_model": "oasis.profiling.api",
-    "upscale_video": "oasis.benchmark.upscale.api",
+    "upscale_video": "oasis.upscaling.api",
     "verify": "oasis.verification",
 }
 _OTHER_NAMES = {"load_model": "load"}

@@ -20,9 +20,6 @@ import torch
 from PIL import Image
 from result_rows import append_rows, software_and_cores
 
-from oasis.benchmark.upscale import defaults
-from oasis.benchmark.upscale.estimate import estimate
-from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job
 from oasis.cli.programs import run_script
 from oasis.core.runs.timing import machine
 from oasis.data import builtin
@@ -30,6 +27,9 @@ from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
 from oasis.networks.upscaler import load_network
 from oasis.score.devices import choose_device
+from oasis.upscaling import defaults
+from oasis.upscaling.estimate import estimate
+from oasis.upscaling.planning import UpscaleOptions, plan_job
 
 SIZES = ((360, 640), (1080, 1920))
 FRAMES = 60 * 25

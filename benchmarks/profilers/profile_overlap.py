@@ -38,7 +38,6 @@ from oasis.benchmark.datasets.discovery import find_datasets
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.methods.inference import upscale, write_output
 from oasis.benchmark.methods.protocol import InferenceProtocol
-from oasis.benchmark.upscale.planning import upscale_file
 from oasis.cli.programs import run_script
 from oasis.core.runs import allocator
 from oasis.data.video.source import frame_arrays
@@ -49,6 +48,7 @@ from oasis.networks.loaded import LoadedModel
 from oasis.score.metrics import perceptual, pixel
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_outputs
+from oasis.upscaling.planning import upscale_file
 
 SAMPLES_PER_SECOND = 200
 Seconds = namedtuple("Seconds", "wall of_thread cpu")

@@ -25,7 +25,6 @@ import torch
 from matplotlib.figure import Figure
 
 from oasis import networks
-from oasis.benchmark.upscale.defaults import RECOMMENDED
 from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.data.degrade import recipes
@@ -36,6 +35,7 @@ from oasis.routing import RoutingTable, decide
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices, Rule
 from oasis.score.metrics.psnr import psnr_from_mse
+from oasis.upscaling.defaults import RECOMMENDED
 
 SIZE = (17, 192, 320)
 RATIO = 0.5

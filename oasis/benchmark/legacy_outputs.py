@@ -16,12 +16,12 @@ from oasis.benchmark.store import legacy
 from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.benchmark.store.output_files import VERSIONS, keep_output
 from oasis.benchmark.store.records import OutputRecord
-from oasis.benchmark.upscale.job import RECORD
 from oasis.core.provenance import code_version
 from oasis.data.outputs import record_path
 from oasis.data.video.source import has_high_bit_depth
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
+from oasis.upscaling.job import RECORD
 
 
 def adopt_legacy_results(row: BenchRow) -> None:

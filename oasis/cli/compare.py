@@ -137,8 +137,8 @@ def _plan_times(loaded: "Mapping[str, LoadedModel]", clip: "Excerpt", *, may_ski
 
 def _next_command(path: Path, upscaled: "Sequence[UpscaledExcerpt]") -> str:
     """Return the command that upscales the whole video with the best compared model, or the recommended one."""
-    from oasis.benchmark.upscale.defaults import RECOMMENDED
     from oasis.extras.compare import page, upscalers
+    from oasis.upscaling.defaults import RECOMMENDED
 
     _, best = upscalers.recommend(upscaled)
     command = page.upscale_command(path, best or RECOMMENDED)
@@ -164,7 +164,7 @@ def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
 
     Bicubic is never skipped, nor is the recommended network (or, if that is not downloaded, the built-in one).
     """
-    from oasis.benchmark.upscale.defaults import BUILT_IN, RECOMMENDED
+    from oasis.upscaling.defaults import BUILT_IN, RECOMMENDED
 
     required = ("bicubic", RECOMMENDED if RECOMMENDED in times else BUILT_IN)
     optional = sorted((seconds, name) for name, seconds in times.items() if name not in required)
@@ -190,8 +190,8 @@ def _available_models() -> tuple[str, ...]:
 
 def _bad_frames_note(source: "Source", previews: "Mapping[int, list[Pixels]]") -> str:
     """Return a sentence about degraded frames in the sampled parts of a video, or "" if there are none."""
-    from oasis.benchmark.upscale.job import format_time
     from oasis.extras.repair.detection import survey_frames
+    from oasis.upscaling.job import format_time
 
     for first, frames in previews.items():
         if bad := survey_frames(frames).bad:

@@ -205,7 +205,7 @@ def parse_frame_ranges(text: str, option: str = "--frames") -> set[int]:
 
 def describe_bad_frames(source: "Source", bad: Mapping[int, str]) -> list[str]:
     """Return one line for each run of degraded frames: frame numbers, time and defect."""
-    from oasis.benchmark.upscale.job import format_time
+    from oasis.upscaling.job import format_time
 
     lines = []
     for defect, frames in itertools.groupby(sorted(bad), key=bad.get):

@@ -19,12 +19,12 @@ from oasis.model.tiling import Tiling
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
-    from oasis.benchmark.upscale.job import Job
-    from oasis.benchmark.upscale.processes import ProcessRank
-    from oasis.benchmark.upscale.run import UpscaledClip
     from oasis.model.oasis import Oasis
     from oasis.networks.loaded import LoadedModel
     from oasis.networks.upscaler import Network
+    from oasis.upscaling.job import Job
+    from oasis.upscaling.processes import ProcessRank
+    from oasis.upscaling.run import UpscaledClip
 
 OASIS_DEFAULTS = {
     "routing": None,
@@ -109,9 +109,9 @@ def _upscale(args: argparse.Namespace) -> int:
     """
     import torch
 
-    from oasis.benchmark.upscale import precision
-    from oasis.benchmark.upscale.processes import join_processes
     from oasis.model import sequence_parallel
+    from oasis.upscaling import precision
+    from oasis.upscaling.processes import join_processes
 
     if args.graph and args.parallel == "context":
         raise UserError(
@@ -136,9 +136,9 @@ def _upscale(args: argparse.Namespace) -> int:
 
 def _run_job(args: argparse.Namespace, loaded: "LoadedModel", job: "Job", process: "ProcessRank") -> None:
     """Upscale one clip, then print a summary and its degraded frames."""
-    from oasis.benchmark.upscale.planning import progress_bar
-    from oasis.benchmark.upscale.run import upscale_clip
     from oasis.extras.repair.detection import Survey
+    from oasis.upscaling.planning import progress_bar
+    from oasis.upscaling.run import upscale_clip
 
     survey = Survey(broken=job.source.broken)
     with progress_bar(job, visible=process.is_first) as bar:
@@ -156,7 +156,7 @@ def _estimate(args: argparse.Namespace) -> int:
 
     It takes the same options, and times a few frames and tiles.
     """
-    from oasis.benchmark.upscale.api import default_output
+    from oasis.upscaling.api import default_output
 
     if args.output or os.access(args.input.absolute().parent, os.W_OK):
         return _print_estimates(args)
@@ -174,9 +174,9 @@ def _estimate_every_frame(model: "Network") -> None:
 
 
 def _print_estimates(args: argparse.Namespace) -> int:
-    from oasis.benchmark.upscale import precision
-    from oasis.benchmark.upscale.estimate import SAMPLE, estimate
     from oasis.data.video.random_access import describe_video
+    from oasis.upscaling import precision
+    from oasis.upscaling.estimate import SAMPLE, estimate
 
     loaded, pairs = _network_and_outputs(args)
     _estimate_every_frame(loaded.model)
@@ -207,7 +207,7 @@ def _network_and_outputs(
     args: argparse.Namespace, process: "ProcessRank | None" = None
 ) -> "tuple[LoadedModel, dict[Path, Path]]":
     """Return the network and the output path of each clip. Without --model, existing outputs decide the network."""
-    from oasis.benchmark.upscale import defaults
+    from oasis.upscaling import defaults
 
     if args.model is None and model_options(args):
         raise UserError("--weights and the calling convention need a model, as in --model net.py:Net")
@@ -275,7 +275,7 @@ def _wants_key_frames(args: argparse.Namespace) -> bool | None:
 
 def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> dict[Path, Path]:
     """Return the output path of each input clip, for a network with this name and scale."""
-    from oasis.benchmark.upscale.api import assign_outputs
+    from oasis.upscaling.api import assign_outputs
 
     paths, photos = [args.input, *args.output], args.fps is None
     return assign_outputs(paths, largest_scale, name, scale=args.scale, photos=photos, overwrite=args.overwrite)
@@ -283,7 +283,7 @@ def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> 
 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
     """Return a job for each clip that can be upscaled, and the batch that records the clips that cannot."""
-    from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job, sees_whole_clips
+    from oasis.upscaling.planning import UpscaleOptions, plan_job, sees_whole_clips
 
     options = dataclass_from_arguments(
         UpscaleOptions,

@@ -15,7 +15,6 @@ import oasis
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.legacy_outputs import adopt_legacy_output
-from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.cli import main
 from oasis.core.runs.store import Store
 from oasis.data.video.cuts import find_scene_cuts
@@ -23,6 +22,7 @@ from oasis.data.video.reading import read_clip
 from oasis.data.video.source import frame_arrays
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import to_network
+from oasis.upscaling.planning import UpscaleOptions, upscale_file
 
 NETS = """
 import torch

@@ -88,7 +88,7 @@ def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_rev
     if step == "input":
         effect = mock.patch.dict(recipes.FIXED, bi=lambda frame: degrade(frame) // 2)
     with (
-        edited_code({"benchmark/upscale/worker.py" if step == "inference" else "data/prepare.py": with_statement}),
+        edited_code({"upscaling/worker.py" if step == "inference" else "data/prepare.py": with_statement}),
         effect,
     ):
         edited, upscaled = run()

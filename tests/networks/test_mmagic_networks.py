@@ -12,9 +12,6 @@ import torch
 from torch import Tensor, nn
 
 from oasis import networks
-from oasis.benchmark.upscale.job import Job
-from oasis.benchmark.upscale.memory import requirements
-from oasis.benchmark.upscale.run import upscale_clip
 from oasis.cli import main
 from oasis.data import weights
 from oasis.data.video.reading import read_clip
@@ -30,6 +27,9 @@ from oasis.networks.reduced.steps import Step, apply_stored_steps, set_precision
 from oasis.networks.stack.build import build_stack
 from oasis.networks.stack.interface import numbered
 from oasis.profiling.flops import count_flops
+from oasis.upscaling.job import Job
+from oasis.upscaling.memory import requirements
+from oasis.upscaling.run import upscale_clip
 
 NAMES = ("basicvsrpp", "realbasicvsr")
 # From MMagic's classes (0a560bb), with torchvision's deformable convolution for that of mmcv: the `samples` of the
@@ -131,9 +131,7 @@ def test_all_passes_keep_to_one_budget_and_to_the_forecast(shallow: nn.Module, m
         in_memory.append(sum(entry.nbytes for entry in entries if isinstance(entry, Tensor)))
         on_disk.append(sum(entry.layout.nbytes for entry in entries if not isinstance(entry, Tensor)))
 
-    monkeypatch.setattr(
-        "oasis.benchmark.upscale.memory.network_bytes", lambda *_: 0
-    )  # a trace is slow, and uses no disk
+    monkeypatch.setattr("oasis.upscaling.memory.network_bytes", lambda *_: 0)  # a trace is slow, and uses no disk
     monkeypatch.setattr(spilling.SpillingStack, "push", measuring_push)
     outputs = build_stack(shallow, None)(numbered(clip[0].unbind(1)))
     torch.testing.assert_close(torch.stack([output.pixels for output in outputs], dim=1), expected)

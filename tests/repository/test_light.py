@@ -20,10 +20,10 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 import oasis
-from oasis.benchmark.upscale import api
 from oasis.cli import main
 from oasis.cli.packages import PACKAGES_OF_MODULES
 from oasis.data.video.target import write_clip
+from oasis.upscaling import api
 
 ROOT = Path(__file__).parents[2]
 WHOLE, LIGHT = (
@@ -117,7 +117,7 @@ def test_it_shows_its_functions_and_finds_its_rooms() -> None:
     for name in oasis.__all__:
         assert f"import {name} as {name}\n" in stub or f"\n{name} = " in stub
         assert getattr(oasis, name).__doc__ and name in str(oasis.__doc__)
-    assert oasis.benchmark.upscale is sys.modules["oasis.benchmark.upscale"]
+    assert oasis.upscaling is sys.modules["oasis.upscaling"]
     assert not hasattr(oasis, "evalute")
 
 

@@ -42,7 +42,7 @@ OASIS = (
         "oasis.profiling.scripts.cost_table",
         "oasis.score.scoring",
     ),
-    *("oasis.train.run", "oasis.benchmark.upscale.run", "einops._torch_specific"),
+    *("oasis.train.run", "oasis.upscaling.run", "einops._torch_specific"),
 )
 """The modules of the main commands, and what they import late."""
 MAX_FILES = 64

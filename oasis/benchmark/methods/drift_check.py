@@ -4,7 +4,6 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.benchmark.upscale.worker import downscale
 from oasis.data.video.reading import frame_tensors
 from oasis.data.video.tensors import from_network, to_network
 from oasis.networks.stack import drift
@@ -12,6 +11,7 @@ from oasis.networks.stack.build import build_stack, isolated
 from oasis.networks.stack.interface import Frame, Output, as_stepper, numbered
 from oasis.networks.stack.restarts import with_restarts
 from oasis.networks.upscaler import Network
+from oasis.upscaling.worker import downscale
 
 TOLERANCE = 4 * drift.TOLERANCE
 """The excess that is worth a warning: from there on, BasicVSR lost more than 1 dB on training clips."""

@@ -22,7 +22,6 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.drift_check import record_drift
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.store.records import OutputRecord
-from oasis.benchmark.upscale.worker import downscale
 from oasis.core.runs import user_code
 from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.seeding import seeded
@@ -37,6 +36,7 @@ from oasis.networks.loader import LoadedModel
 from oasis.networks.stack.build import build_stack
 from oasis.networks.stack.interface import numbered
 from oasis.networks.state import preserved_state
+from oasis.upscaling.worker import downscale
 
 BUFFERED_FRAMES = 4
 """So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""

@@ -22,7 +22,6 @@ from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
 from oasis.benchmark.store import legacy
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
-from oasis.benchmark.upscale.memory import requirements
 from oasis.core.provenance import code_version, dependencies
 from oasis.core.provenance.identity import Identity
 from oasis.errors import one_line
@@ -35,6 +34,7 @@ from oasis.networks.stack.selection import frames_up_to_last_group
 from oasis.profiling.module_record import count_module, time_module
 from oasis.profiling.record import CostRecord, rounds_within
 from oasis.routing import RoutingTable
+from oasis.upscaling.memory import requirements
 
 T = TypeVar("T")
 COUNTING_SECONDS = 2.0

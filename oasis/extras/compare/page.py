@@ -10,7 +10,6 @@ from PIL import Image
 
 from oasis.benchmark.leaderboard.cells import BoardTable, Column, Line, TableCell, three_digits
 from oasis.benchmark.leaderboard.site import ASSET_FOLDER, STYLES
-from oasis.benchmark.upscale.job import format_time
 from oasis.core import files, runs
 from oasis.core.files.redaction import clean_command
 from oasis.core.pages.html import link_address, render_template
@@ -21,6 +20,7 @@ from oasis.data.weights import WEIGHTS
 from oasis.extras.compare.excerpt import FRAMES_FOLDER, SCALE, Excerpt, Region, busiest_region, enlarged
 from oasis.extras.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerpt
 from oasis.score import registry
+from oasis.upscaling.job import format_time
 
 DETAIL = (48, 64)
 """Height and width, in input pixels, of the detail crops that are shown side by side."""

@@ -8,9 +8,6 @@ from typing import Any
 import torch
 
 from oasis.benchmark.leaderboard.cells import three_digits
-from oasis.benchmark.upscale.defaults import REASON, RECOMMENDED
-from oasis.benchmark.upscale.estimate import computed_share
-from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.core.pages.html import file_name
 from oasis.core.runs.timing.rounds import seconds_of
 from oasis.data import weights
@@ -22,6 +19,9 @@ from oasis.networks.upscaler import Network
 from oasis.score import registry
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
+from oasis.upscaling.defaults import REASON, RECOMMENDED
+from oasis.upscaling.estimate import computed_share
+from oasis.upscaling.planning import UpscaleOptions, upscale_file
 
 FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"

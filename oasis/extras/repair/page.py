@@ -7,13 +7,13 @@ import itertools
 import numpy as np
 from PIL import Image
 
-from oasis.benchmark.upscale.job import format_time
 from oasis.core import files
 from oasis.core.pages.html import render_template
 from oasis.data.video import pixels
 from oasis.data.video.source import upright_frames
 from oasis.data.video.upright import Pixels
 from oasis.extras.repair.run import RepairJob
+from oasis.upscaling.job import format_time
 
 MAX_EXAMPLES = 8
 """Maximum number of frames shown, sampled evenly from the bad ones."""

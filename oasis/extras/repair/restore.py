@@ -13,7 +13,6 @@ from jaxtyping import Float, Float32
 from numpy import ndarray
 from torch import Tensor
 
-from oasis.benchmark.upscale.defaults import cheapest_tiling
 from oasis.data.opencv import OpenCVMissing
 from oasis.data.video import pixels
 from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
@@ -24,6 +23,7 @@ from oasis.extras.repair.quality import LUMA_WEIGHTS
 from oasis.model.feather import run_in_tiles
 from oasis.model.oasis import Oasis
 from oasis.score.metrics.flow import OPENCV_SIDE, dis_flow
+from oasis.upscaling.defaults import cheapest_tiling
 
 Frame = Float[Tensor, "1 3 h w"]
 """A frame in [-1, 1]."""

@@ -9,7 +9,6 @@ from typing import Any
 
 from av.video.frame import VideoFrame
 
-from oasis.benchmark.upscale.job import FinishedSegments, VideoJob
 from oasis.core.progress import logger
 from oasis.data.video import folders, lossless
 from oasis.data.video.source import decoded_frames, upright_frames
@@ -17,6 +16,7 @@ from oasis.data.video.target import choose_target, encoder_frame_rate, write_seg
 from oasis.data.video.upright import Pixels, upright_pixels
 from oasis.extras.repair.restore import restore_frames
 from oasis.model.checkpoint import LoadedWeights
+from oasis.upscaling.job import FinishedSegments, VideoJob
 
 FORMAT = 1
 RECORD = "repair.json"

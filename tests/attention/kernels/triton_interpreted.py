@@ -27,7 +27,6 @@ from oasis.attention.kernels.triton import launch, plan
 from oasis.attention.patterns import GLOBAL, Pattern, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.tiles import tiled_pairs
-from oasis.benchmark.upscale.job import FinishedSegments
 from oasis.cli import main
 from oasis.core.runs.timing.results import TimingSetting
 from oasis.data.video.target import write_clip
@@ -36,6 +35,7 @@ from oasis.errors import UserError
 from oasis.model.sequence_parallel import set_attention_backend
 from oasis.networks.loader import LoadedModel
 from oasis.routing import RoutingTable
+from oasis.upscaling.job import FinishedSegments
 
 GRID = Grid(2, 7, 9)
 SUMMARY = parse_pattern("window-4x5+summary6")

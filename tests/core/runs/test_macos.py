@@ -82,7 +82,7 @@ def test_upscaling_timing_and_writing_shards_work(tmp_path):
     code = """
 import numpy as np, pathlib, torch
 from oasis.train import shards
-from oasis.benchmark.upscale.run import peak_memory_mib
+from oasis.upscaling.run import peak_memory_mib
 assert not main("upscale gt/clip large --model bicubic".split())
 assert not main("bench --data gt --methods bicubic --metrics psnr --out bench".split())
 assert 50 < peak_memory_mib(torch.device("cpu"))["host"] < 50_000

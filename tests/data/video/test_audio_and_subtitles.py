@@ -17,9 +17,9 @@ import pytest
 from imageio_ffmpeg import get_ffmpeg_exe
 from made import beside, packets, seconds, upscaled, write_with_ffmpeg
 
-from oasis.benchmark.upscale.job import FinishedSegments
 from oasis.cli import main
 from oasis.data.video import ffmpeg
+from oasis.upscaling.job import FinishedSegments
 
 pytestmark = pytest.mark.slow
 SUFFIXES = (".mp4", ".mkv", ".mov")

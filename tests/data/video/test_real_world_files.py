@@ -270,7 +270,7 @@ def test_what_cannot_end_well_is_refused_before_the_first_frame(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
     video_file = write_with_ffmpeg(tmp_path / "x.mp4", *VIDEO_INPUT)
-    monkeypatch.setattr("oasis.benchmark.upscale.job.FinishedSegments.add", None)
+    monkeypatch.setattr("oasis.upscaling.job.FinishedSegments.add", None)
     long = "x" * (os.pathconf(tmp_path, "PC_NAME_MAX") - 4) + ".mkv"
     assert main(["upscale", str(video_file), str(tmp_path / long), "--model", "bicubic"]) == 2
     assert "255 bytes" in capsys.readouterr().err

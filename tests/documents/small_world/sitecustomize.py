@@ -166,7 +166,7 @@ def few_rounds(rounds: Any) -> None:
     change(rounds.StoppingRule, __post_init__=stop_early)
 
 
-@shrinks("oasis.benchmark.upscale.precision")
+@shrinks("oasis.upscaling.precision")
 def small_trial_of_bfloat16(precision: Any) -> None:
     change(precision, TRIAL_SIZE=(3, 32, 32))
 

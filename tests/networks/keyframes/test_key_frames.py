@@ -10,7 +10,6 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
-from oasis.benchmark.upscale import job
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.video.reading import read_clip
@@ -31,6 +30,7 @@ from oasis.networks.reduced.graphs import frame_graph
 from oasis.networks.stack.build import upscale_frames
 from oasis.networks.upscaling import upscale
 from oasis.redundancy.executing.exporting import export_frame
+from oasis.upscaling import job
 
 
 @functools.cache

@@ -12,9 +12,6 @@ from mini_models import network
 from torch import nn
 
 import oasis
-from oasis.benchmark.upscale import job
-from oasis.benchmark.upscale.memory import requirements
-from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.data import builtin
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
@@ -28,6 +25,9 @@ from oasis.networks.loaded import LoadedModel
 from oasis.networks.stack.build import build_stack, upscale_frames
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.stack.interface import numbered
+from oasis.upscaling import job
+from oasis.upscaling.memory import requirements
+from oasis.upscaling.planning import UpscaleOptions, upscale_file
 
 HEIGHT, WIDTH, CUT = 24, 32, 11
 KEYS = KeyFrameSettings(tolerance=30)

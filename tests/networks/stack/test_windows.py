@@ -8,10 +8,6 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
-from oasis.benchmark.upscale.job import FinishedSegments, segments
-from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job, upscale_file
-from oasis.benchmark.upscale.processes import ProcessRank
-from oasis.benchmark.upscale.worker import SegmentWorker
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import to_network
@@ -19,6 +15,10 @@ from oasis.model.tiling import Tiling
 from oasis.networks.stack.build import build_stack
 from oasis.networks.stack.interface import Frame
 from oasis.networks.upscaling import upscale
+from oasis.upscaling.job import FinishedSegments, segments
+from oasis.upscaling.planning import UpscaleOptions, plan_job, upscale_file
+from oasis.upscaling.processes import ProcessRank
+from oasis.upscaling.worker import SegmentWorker
 
 FRAMES = torch.randint(256, (23, 3, 8, 12), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
 TILES = Tiling(frames=3, height=8, width=8, overlap_frames=1, overlap=2)

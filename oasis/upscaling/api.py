@@ -4,9 +4,6 @@ import functools
 from collections.abc import Sequence
 from pathlib import Path
 
-from oasis.benchmark.upscale import defaults
-from oasis.benchmark.upscale.job import RECORD
-from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.core import files
 from oasis.core.progress import logger
 from oasis.core.runs.arguments import check_arguments
@@ -17,6 +14,9 @@ from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loader import Model
 from oasis.networks.upscaler import load_network
 from oasis.score.devices import choose_device
+from oasis.upscaling import defaults
+from oasis.upscaling.job import RECORD
+from oasis.upscaling.planning import UpscaleOptions, upscale_file
 
 
 def upscale_video(
@@ -38,7 +38,7 @@ def upscale_video(
     PosixPath('larger.mp4')
 
     An interrupted run resumes, and a finished output is not recomputed. For more options, use
-    `oasis.benchmark.upscale.planning.upscale_file`; for frames in memory, use `oasis.networks.upscaling.upscale`.
+    `oasis.upscaling.planning.upscale_file`; for frames in memory, use `oasis.networks.upscaling.upscale`.
 
     Args:
         source: The input clip.

@@ -17,13 +17,6 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.attention.kernels import sdpa
-from oasis.benchmark.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segments
-from oasis.benchmark.upscale.kernels import fastest_kernels
-from oasis.benchmark.upscale.memory import network_bytes, tiles_that_fit
-from oasis.benchmark.upscale.processes import SINGLE_PROCESS
-from oasis.benchmark.upscale.recurrent import feature_bytes
-from oasis.benchmark.upscale.run import peak_memory_mib
-from oasis.benchmark.upscale.worker import SegmentWorker
 from oasis.core.runs.timing.rounds import measure, seconds_of, wall_clock
 from oasis.data.video.random_access import read_frames
 from oasis.data.video.source import Source
@@ -36,6 +29,13 @@ from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.stack.tiles import tiles_per_call
 from oasis.networks.stack.unchanged import share_to_compute
 from oasis.networks.upscaler import Network
+from oasis.upscaling.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segments
+from oasis.upscaling.kernels import fastest_kernels
+from oasis.upscaling.memory import network_bytes, tiles_that_fit
+from oasis.upscaling.processes import SINGLE_PROCESS
+from oasis.upscaling.recurrent import feature_bytes
+from oasis.upscaling.run import peak_memory_mib
+from oasis.upscaling.worker import SegmentWorker
 
 SAMPLE = 96
 """Number of initial frames used to estimate the decoding cost and the frequency of scene cuts."""

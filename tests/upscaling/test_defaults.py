@@ -8,12 +8,12 @@ from statistics import fmean
 import pytest
 from mini_models import moving
 
-from oasis.benchmark.upscale import defaults
 from oasis.cli import main
 from oasis.data import weights
 from oasis.data.video.target import write_clip
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
+from oasis.upscaling import defaults
 
 
 @pytest.fixture(autouse=True)
@@ -109,7 +109,7 @@ def test_options_for_attention_heads_mean_the_network_that_has_them(
 
 
 def test_the_reason_states_what_was_measured() -> None:
-    rows = Path(__file__).parents[3] / "reports" / "results" / "real_video.csv"
+    rows = Path(__file__).parents[2] / "reports" / "results" / "real_video.csv"
     with rows.open(encoding="utf-8") as file:
         result = [(row["method"], float(row["lpips@alex"])) for row in csv.DictReader(file)]
     means = {name: f"{fmean(value for method, value in result if method == name):.2f}" for name in dict(result)}

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 from oasis import networks
-from oasis.benchmark.upscale.job import RECORD, FinishedSegments
 from oasis.core.runs.store import SETTINGS_FILE
 from oasis.data import weights
 from oasis.data.outputs import record_path
@@ -17,6 +16,7 @@ from oasis.model import legacy as model_legacy
 from oasis.model.configs import PRESETS, TRAINED
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
+from oasis.upscaling.job import RECORD, FinishedSegments
 
 RECOMMENDED = "realesr-general-x4v3"
 REASON = (

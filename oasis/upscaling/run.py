@@ -13,17 +13,6 @@ from typing import Any
 import torch
 
 from oasis.attention.kernels import sdpa
-from oasis.benchmark.upscale.job import (
-    CHUNKS_PER_SEGMENT,
-    FinishedSegments,
-    FrameObserver,
-    Job,
-    segments,
-    settings_of_frames,
-)
-from oasis.benchmark.upscale.kernels import fastest_kernels
-from oasis.benchmark.upscale.processes import SINGLE_PROCESS, ProcessRank
-from oasis.benchmark.upscale.worker import SegmentWorker
 from oasis.core.progress import logger
 from oasis.core.runs import limits
 from oasis.data.video import folders
@@ -34,6 +23,17 @@ from oasis.model import fp8
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.stack import drift
 from oasis.networks.stack.capabilities import capabilities_of
+from oasis.upscaling.job import (
+    CHUNKS_PER_SEGMENT,
+    FinishedSegments,
+    FrameObserver,
+    Job,
+    segments,
+    settings_of_frames,
+)
+from oasis.upscaling.kernels import fastest_kernels
+from oasis.upscaling.processes import SINGLE_PROCESS, ProcessRank
+from oasis.upscaling.worker import SegmentWorker
 
 FORMAT = 2
 

@@ -13,7 +13,6 @@ from typing import Any, ClassVar, TypeAlias
 
 import oasis
 from oasis.attention.patterns import parse_pattern
-from oasis.benchmark.upscale import legacy
 from oasis.core import files
 from oasis.core.files.backups import keeping_replaced
 from oasis.core.progress import logger
@@ -33,6 +32,7 @@ from oasis.networks.stack.chunking import Chunk
 from oasis.networks.stack.drift import merge_spans
 from oasis.networks.stack.interface import Frame
 from oasis.routing import Pattern
+from oasis.upscaling import legacy
 
 CHUNKS_PER_SEGMENT = 2
 """Chunks in a segment. A stopped run repeats two segments at most, and each starts with a key frame."""

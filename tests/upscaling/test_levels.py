@@ -6,8 +6,8 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oasis.benchmark.upscale.worker import downscale
 from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
+from oasis.upscaling.worker import downscale
 
 
 @pytest.mark.parametrize("kind", [np.uint8, np.uint16])

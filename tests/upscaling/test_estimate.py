@@ -8,10 +8,6 @@ from messages import logged
 from mini_models import checkpoint, moving
 
 from oasis import load_model, networks
-from oasis.benchmark.upscale import memory
-from oasis.benchmark.upscale.estimate import SAMPLE, estimate
-from oasis.benchmark.upscale.job import Job
-from oasis.benchmark.upscale.run import upscale_clip
 from oasis.cli import main
 from oasis.data.video import decoding
 from oasis.data.video.source import describe_source
@@ -21,6 +17,10 @@ from oasis.networks.key_frames import use_key_frames
 from oasis.networks.keyframes import stream
 from oasis.networks.keyframes.settings import KeyFrameSettings
 from oasis.networks.loaded import LoadedModel
+from oasis.upscaling import memory
+from oasis.upscaling.estimate import SAMPLE, estimate
+from oasis.upscaling.job import Job
+from oasis.upscaling.run import upscale_clip
 
 
 def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch) -> None:

@@ -11,7 +11,6 @@ from oasis.attention.kernels import choice, sdpa, triton
 from oasis.attention.kernels.folded import fastest_backends
 from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
-from oasis.benchmark.upscale.job import Job
 from oasis.core.observer.patching import patched
 from oasis.core.progress import logger
 from oasis.data.video.source import upright_frames
@@ -22,6 +21,7 @@ from oasis.model.unshuffle import pad_clip
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.stack.tiles import retry_in_smaller_tiles
 from oasis.routing import Pattern
+from oasis.upscaling.job import Job
 
 
 def fastest_kernels(model: Any, job: Job) -> dict[Pattern, str]:

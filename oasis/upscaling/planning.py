@@ -12,9 +12,6 @@ from typing import Any
 
 from tqdm import tqdm
 
-from oasis.benchmark.upscale import defaults
-from oasis.benchmark.upscale.job import Job
-from oasis.benchmark.upscale.run import UpscaledClip, upscale_clip
 from oasis.core.progress import logger
 from oasis.core.runs.precision import exact_float32
 from oasis.data.video.source import Source, describe_source
@@ -24,6 +21,9 @@ from oasis.model.tiling import Tiling
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.upscaler import Network
+from oasis.upscaling import defaults
+from oasis.upscaling.job import Job
+from oasis.upscaling.run import UpscaledClip, upscale_clip
 
 
 @dataclass(frozen=True, kw_only=True)

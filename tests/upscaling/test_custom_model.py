@@ -8,12 +8,12 @@ import torch
 from mini_models import moving
 
 import oasis
-from oasis.benchmark.upscale import precision
 from oasis.cli import main
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
 from oasis.networks import loader
 from oasis.networks.reduced.recipe import save_reduced
+from oasis.upscaling import precision
 
 NET = """
 import torch
@@ -83,6 +83,6 @@ def test_a_reduced_folder_works_in_every_command(monkeypatch: pytest.MonkeyPatch
     )
     assert torch.equal(read_clip("full.mkv").frames, read_clip("fast.mkv").frames)
     assert main(["estimate", "in.mkv", "--model", "fast"]) == main(["flops", "--model", "fast", "--size", "2x8x8"]) == 0
-    result = oasis.bench({"full": original.spec, "fast": "fast"}, data="data", metrics="psnr")
+    result = oasis.bench({"full": original.spec, "fast": "fast"}, data="data", metrics="psnr", cost_size="2x24x32")
     full, fast = result.values.query("measure == 'psnr'")["value"]
     assert result.complete and full == fast

@@ -14,10 +14,6 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis.benchmark.upscale import recurrent
-from oasis.benchmark.upscale.job import FinishedSegments, Job, Segment, frame_range
-from oasis.benchmark.upscale.memory import tiles_that_fit
-from oasis.benchmark.upscale.processes import ProcessRank
 from oasis.core.progress import logger
 from oasis.core.runs.threads import read_ahead, thread_pool, write_behind
 from oasis.data.video.source import upright_frames
@@ -32,6 +28,10 @@ from oasis.networks.stack.chunking import Chunk
 from oasis.networks.stack.interface import Frame, Output
 from oasis.networks.stack.tiles import retry_in_smaller_tiles
 from oasis.networks.upscaler import Network
+from oasis.upscaling import recurrent
+from oasis.upscaling.job import FinishedSegments, Job, Segment, frame_range
+from oasis.upscaling.memory import tiles_that_fit
+from oasis.upscaling.processes import ProcessRank
 
 
 class SegmentWorker:

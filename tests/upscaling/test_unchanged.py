@@ -8,8 +8,6 @@ from mini_models import moving
 from torch import nn
 
 from oasis import networks
-from oasis.benchmark.upscale.job import Job
-from oasis.benchmark.upscale.run import upscale_clip
 from oasis.data.video.source import describe_source
 from oasis.data.video.target import choose_target, write_clip
 from oasis.data.video.tensors import from_network, to_network
@@ -21,6 +19,8 @@ from oasis.networks.stack.build import build_stack
 from oasis.networks.stack.interface import numbered
 from oasis.networks.traits import MAX_RADIUS, measure_receptive_field
 from oasis.networks.upscaling import upscale
+from oasis.upscaling.job import Job
+from oasis.upscaling.run import upscale_clip
 
 
 class Global(nn.Module):

@@ -14,10 +14,6 @@ from messages import assert_mentions, logged
 from torch import Tensor, nn
 
 import oasis
-from oasis.benchmark.upscale.job import FinishedSegments, segments
-from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job, upscale_file
-from oasis.benchmark.upscale.processes import ProcessRank
-from oasis.benchmark.upscale.worker import SegmentWorker
 from oasis.data.video.reading import frame_tensors, read_clip
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import from_network, to_network
@@ -28,6 +24,10 @@ from oasis.networks.loader import load
 from oasis.networks.stack import drift
 from oasis.networks.stack.build import upscale_frames
 from oasis.networks.upscaling import upscale
+from oasis.upscaling.job import FinishedSegments, segments
+from oasis.upscaling.planning import UpscaleOptions, plan_job, upscale_file
+from oasis.upscaling.processes import ProcessRank
+from oasis.upscaling.worker import SegmentWorker
 
 
 def enlarge(frames: Tensor, scale: int = 2) -> Tensor:
@@ -311,7 +311,15 @@ def test_the_benchmark_warns_and_does_not_restart(
         (tmp_path / "data" / folder).mkdir(parents=True)
         write_clip(tmp_path / "data" / folder / "shot.mkv", frames, 25)
     methods = {"denoiser": load_cell(Denoiser(0.5, 0.01)), "unsteady": load_cell(Cell())}
-    oasis.bench(methods, data=tmp_path / "data", out=tmp_path / "out", metrics="psnr", timing=False, device="cpu")
+    oasis.bench(
+        methods,
+        data=tmp_path / "data",
+        out=tmp_path / "out",
+        metrics="psnr",
+        timing=False,
+        cost_size="2x24x32",
+        device="cpu",
+    )
     (warning,) = {line for line in "".join(capsys.readouterr()).splitlines() if "drifts" in line and "warning" in line}
     assert_mentions(warning, "unsteady shot 12")
     assert "drifts" in (tmp_path / "out" / "leaderboard.md").read_text()

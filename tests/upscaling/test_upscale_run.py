@@ -29,10 +29,6 @@ from oasis import load_model, networks
 from oasis.attention.kernels import folded, sdpa
 from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
-from oasis.benchmark.upscale import processes
-from oasis.benchmark.upscale.job import FinishedSegments, Job
-from oasis.benchmark.upscale.kernels import fastest_kernels
-from oasis.benchmark.upscale.run import UpscaledClip, upscale_clip
 from oasis.cli import main
 from oasis.core.runs.failures import is_out_of_memory
 from oasis.data.video import cuts
@@ -45,6 +41,10 @@ from oasis.model.tiling import Tiling
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.upscaling import upscale
 from oasis.routing import FRAME
+from oasis.upscaling import processes
+from oasis.upscaling.job import FinishedSegments, Job
+from oasis.upscaling.kernels import fastest_kernels
+from oasis.upscaling.run import UpscaledClip, upscale_clip
 
 TILING = Tiling(frames=5, height=12, width=16, overlap_frames=2, overlap=2)
 
@@ -287,9 +287,9 @@ def test_a_resumed_run_keeps_the_dense_backends_that_made_its_first_segments(
 ) -> None:
     source, used, preferring = clip(tmp_path / "in.mkv", moving(20, 8, 8)), [], sdpa.prefer_backend
     monkeypatch.setattr(sdpa, "prefer_backend", lambda name: used.append(name) or preferring(name))
-    monkeypatch.setattr("oasis.benchmark.upscale.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-math"})
+    monkeypatch.setattr("oasis.upscaling.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-math"})
     stopped(loaded, job(source, tmp_path / "out.mkv"), after=15)
-    monkeypatch.setattr("oasis.benchmark.upscale.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-flash"})
+    monkeypatch.setattr("oasis.upscaling.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-flash"})
     done = upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
     assert done is not None and done.record["kernels"] == {"global": "sdpa-math"} and set(used) == {"sdpa-math"}
     done = upscale_clip(loaded, job(source, tmp_path / "anew.mkv"))
@@ -307,12 +307,12 @@ def test_dense_backends_are_measured_on_the_tiles_that_fit(
             raise torch.OutOfMemoryError
         return {GLOBAL: "sdpa-math"}
 
-    monkeypatch.setattr("oasis.benchmark.upscale.kernels.fastest_backends", choose)
+    monkeypatch.setattr("oasis.upscaling.kernels.fastest_backends", choose)
     request = job(clip(tmp_path / "in.mkv", moving(3, 40, 20)), tmp_path / "out.mkv", tiling=Tiling.of(5, 32, 32))
     assert fastest_kernels(loaded.model, request) == {GLOBAL: "sdpa-math"}
     assert grids == [Grid(2, 16, 10), Grid(2, 16, 8), Grid(2, 8, 8)]
     monkeypatch.setattr(loaded.model.dit, "backend", "varlen")
-    monkeypatch.setattr("oasis.benchmark.upscale.kernels.fastest_backends", folded.fastest_backends)
+    monkeypatch.setattr("oasis.upscaling.kernels.fastest_backends", folded.fastest_backends)
     monkeypatch.setattr(loaded.model.dit, "patterns", ((GLOBAL, FRAME), (FRAME, FRAME)))
     assert fastest_kernels(loaded.model, request) == {GLOBAL: "sdpa"}
     monkeypatch.setattr(loaded.model.dit, "backend", "masked")

@@ -17,7 +17,6 @@ from torch import Tensor
 from oasis import cli
 from oasis.attention.patterns import parse_pattern
 from oasis.benchmark.methods.protocol import InferenceProtocol, protocol_of
-from oasis.benchmark.upscale.memory import requirements
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import from_network, to_network
@@ -28,6 +27,7 @@ from oasis.networks.stack.interface import numbered
 from oasis.networks.upscaler import load_network
 from oasis.profiling.api import profile_loaded
 from oasis.routing import RoutingTable
+from oasis.upscaling.memory import requirements
 
 pytestmark = pytest.mark.slow
 # What inference_script.py (zhengchen1999/DOVE@ad649cc, --is_vae_st --dtype float32) makes of little_dove's folder and

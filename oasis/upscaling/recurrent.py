@@ -6,7 +6,6 @@ from pathlib import Path
 import torch
 from safetensors.torch import load_file, save_file
 
-from oasis.benchmark.upscale.memory import requirements, stored_bytes
 from oasis.core import files
 from oasis.core.runs import limits
 from oasis.data.video.source import Source
@@ -16,6 +15,7 @@ from oasis.networks.spilling import memory_budget
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.stack.interface import State
 from oasis.networks.upscaler import Network
+from oasis.upscaling.memory import requirements, stored_bytes
 
 _WORKING_FRAMES = 100  # an upper bound on the memory of one step, in the features of so many frames
 
