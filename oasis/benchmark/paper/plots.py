@@ -10,7 +10,7 @@ import matplotlib
 import pandas as pd
 from matplotlib.figure import Figure
 
-from oasis.benchmark.leaderboard.cells import COSTS, REPORTED, BoardTable, Column, Line, TableCell, with_unit_prefix
+from oasis.benchmark.leaderboard.cells import BUSY, COSTS, REPORTED, SIGNS, BoardTable, Column, Line, TableCell, with_unit_prefix
 from oasis.benchmark.leaderboard.columns import family
 from oasis.benchmark.leaderboard.costs import describe_clip, short_hardware
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow
@@ -78,8 +78,9 @@ def _dataset_of(board: BoardTable) -> str:
 def _bubble(board: BoardTable, line: Line, metric: str, cost: str, timed: ReportedRow | None) -> dict[str, Any]:
     cells = defaultdict(TableCell, zip((column.key for column in board.columns), line.cells, strict=True))
     timed = timed if cost == "time" else None
+    title = line.title + BUSY * (BUSY in cells[cost].sign)
     return {
-        "series": f"≈ {line.title}" if cells[metric].text.startswith("≈") else line.title,
+        "series": f"≈ {title}" if cells[metric].text.startswith("≈") else title,
         "x": timed.seconds if timed else cells[cost].value / COSTS[cost][1],
         "value": cells[metric].value,
         "error": cells[metric].error or 0.0,
@@ -96,6 +97,8 @@ def _cost_label(board: BoardTable, cost: str, points: pd.DataFrame) -> str:
     if not points["is_reported"].all():
         size, _, hardware = column.basis
         lines += filter(None, (size and f"for {describe_clip(size)}", hardware and f"on {short_hardware(hardware)}"))
+    if points["series"].str.endswith(BUSY).any():
+        lines.append(f"{BUSY} {SIGNS[BUSY]}")
     if points["is_reported"].any():
         machines = " or ".join(filter(None, points["hardware"].unique()))
         lines.append(f"{REPORTED} Reported{machines and f', on {machines}'}")
