@@ -36,7 +36,7 @@ def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(publishe
 
     def analyse(commands):
         if commands[0][0] == "bench":
-            return scripts.run_commands(commands)
+            return study_tools.run_commands(commands)
         args = cli._MainParser().parse_args(list(map(str, commands[-1])))
         analysed.append(args.model)
         original = loader.load(args.model)
