@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from oasis import cli
 from oasis.benchmark.entries import SETUP, DatasetEntry, MethodEntry
+from oasis.benchmark.experiment.file import KINDS
 from oasis.benchmark.options import Kind, kinds_of
 from oasis.benchmark.presentation import TableStyle
 from oasis.benchmark.request import BenchRequest
@@ -155,7 +156,7 @@ def experiment_sections() -> Iterator[str]:
         "[Experiments](../experiments.md#the-file) explains the file, which begins with `version: 2`. "
         "A key means the same as [the option of `oasis bench`](commands.md#oasis-bench) that has its name."
     )
-    yield markdown_table(["Key", "Value", "Default"], _key_rows(kinds_of(BenchRequest), BenchRequest))
+    yield markdown_table(["Key", "Value", "Default"], _key_rows(KINDS, BenchRequest))
     yield "## Datasets"
     yield "Each item of `datasets` is a path, or has a `path` and any of the other keys:"
     yield markdown_table(["Key", "Value"], (row[:2] for row in _key_rows(kinds_of(DatasetEntry), DatasetEntry)))

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from oasis.benchmark.entries import DATASETS, MethodEntry, MethodSource
+from oasis.benchmark.entries import MethodEntry, MethodSource
 from oasis.benchmark.experiment.opening import opened_request
 from oasis.benchmark.method_loading import default_title
 from oasis.benchmark.methods.network_choices import OASIS_MODELS, TITLES
@@ -117,7 +117,6 @@ def bench(
     """
     names_of_metrics, functions = parse_metrics(metrics or None, workers if isinstance(workers, int) else 1)
     entries = _entries(methods)
-    datasets = None if data is None else DATASETS.checked("data", data)
     shared: dict[str, Any] = {}
     for name, value in {"dtype": dtype, "tile": tile, "names": names, "routing": routing, "version": version}.items():
         if isinstance(value, Mapping):
@@ -127,7 +126,7 @@ def bench(
         elif value is not None and name == "version":
             entries = [replace(entry, version=str(value)) for entry in entries]
     options = {
-        **{"datasets": datasets, "sets": sets, "limit": limit, "clips": clips, "metrics": names_of_metrics},
+        **{"data": data, "sets": sets, "limit": limit, "clips": clips, "metrics": names_of_metrics},
         **{"sample": sample, "budget": budget, "seed": seed, "timing": timing, "device": device and str(device)},
         **{"vary": vary, "controls": controls, "reported": reported, "figure": figure, "functions": functions},
         **{"out": out, "workers": workers, "engine": engine, "fetch": fetch, "cache": cache},

@@ -86,7 +86,7 @@ class BenchRequest:
     Attributes:
         name: Makes the labels of its tables unique.
         workdir: The folder in which commands and the user's code run.
-        datasets: The test sets, or folders of them. Without any, the built-in clips are used.
+        data: The test sets, or folders of them. Without any, the built-in clips are used.
         sets: The names of the datasets to keep; by default all.
         inputs: The LQ inputs of the datasets that name none of their own; see `find_datasets`.
         clips: The number of clips per dataset, or None for all.
@@ -126,7 +126,7 @@ class BenchRequest:
 
     name: str = option(options.matching("[A-Za-z0-9-]*", "a word of letters, digits and hyphens"), "")
     workdir: Path = option(options.PATH, Path())
-    datasets: tuple[DatasetEntry, ...] = option(DATASETS, ())
+    data: tuple[DatasetEntry, ...] = option(DATASETS, ())
     sets: tuple[str, ...] = option(options.NAMES, ())
     inputs: str | None = option(options.INPUTS)
     clips: int | None = option(options.integer(1))
@@ -195,14 +195,14 @@ class BenchRequest:
     @cached_property
     def resolved_metrics(self) -> ResolvedMetrics:
         """The requested metrics. Custom ones are loaded when this is first read."""
-        lists = dict.fromkeys([self.metrics, *(entry.metrics for entry in self.datasets)])
+        lists = dict.fromkeys([self.metrics, *(entry.metrics for entry in self.data)])
         resolved = {metrics: custom_metrics.resolve(",".join(metrics)) for metrics in lists}
         loaded = [function for _, functions in resolved.values() for function in functions]
         names = {metrics: text for metrics, (text, _) in resolved.items()}
         return ResolvedMetrics(names, custom_metrics.unique([*self.functions, *loaded]))
 
     def metrics_on(self, card: DatasetCard, own: tuple[str, ...]) -> tuple[str, ...]:
-        """Return the full names of the metrics for a dataset, whose item of `datasets` may have its `own`."""
+        """Return the full names of the metrics for a dataset, whose item of `data` may have its `own`."""
         words = registry.split_words(self.resolved_metrics.names[own or self.metrics]) or [DEFAULT_METRICS]
         groups = (dataset_metrics(card) if word == DEFAULT_METRICS else metrics_named(word, card) for word in words)
         return tuple(dict.fromkeys(name for group in groups for name in group))
@@ -210,7 +210,7 @@ class BenchRequest:
     @property
     def metric_words(self) -> list[str]:
         """All that it names as metrics, for any dataset."""
-        return [*self.metrics, *(word for entry in self.datasets for word in entry.metrics)]
+        return [*self.metrics, *(word for entry in self.data for word in entry.metrics)]
 
     @property
     def allowed(self) -> policy.Policy:
@@ -230,5 +230,5 @@ class BenchRequest:
     @property
     def studies_heads(self) -> bool:
         """Whether OASIS's head routing is also evaluated: if asked for, or by default on the built-in clips."""
-        is_default = not (self.methods or self.sets or self.datasets)
+        is_default = not (self.methods or self.sets or self.data)
         return (self.study_heads or is_default) and not self.asks_for_estimates

@@ -135,7 +135,7 @@ class Bench:
                 for dataset in self.datasets
             ]
             shown = with_added_methods_shown(asked, self.variants.values())
-            self.experiment = StoredExperiment.of(replace(shown, datasets=listed))
+            self.experiment = StoredExperiment.of(replace(shown, data=listed))
             outline = run_record.outline(self.experiment.request, self.variants, self.prepared_datasets)
             self.selection = checked_selection(self.experiment.request, outline, self.out, request.reported)
 

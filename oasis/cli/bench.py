@@ -184,7 +184,7 @@ def _run(request: "BenchRequest", started: float, *, is_dry: bool) -> int:
     print(answer := "\n".join([f"\n{result}\n", *map(str, paths)]))
     if result.complete and bench.has_only_read_files:
         repetition.store(answer)
-    if not (request.datasets or request.sets or request.sample):
+    if not (request.data or request.sets or request.sample):
         print(
             "This run used the built-in clips. For REDS4, VideoLQ, UDM10 or your own clips, run: oasis bench --data "
             "FOLDER"
@@ -195,7 +195,7 @@ def _run(request: "BenchRequest", started: float, *, is_dry: bool) -> int:
 def _announce(request: "BenchRequest") -> None:
     """Print the first line before torch is imported, which takes seconds, and much longer from a network drive."""
     if "torch" not in sys.modules:
-        data = ", ".join(str(entry.path) for entry in request.datasets) or "the default clips"
+        data = ", ".join(str(entry.path) for entry in request.data) or "the default clips"
         logger.info(f"planning the benchmark on {data}; the results go to {request.out}")
         with step("loading PyTorch"):
             importlib.import_module("oasis.benchmark.runner")
@@ -214,7 +214,7 @@ def _options_and_methods(args: argparse.Namespace) -> "tuple[dict[str, Any], lis
     is_oasis = args.model is None or _is_oasis(args.model)
     options = {
         "methods": [MethodEntry(source=name) for name in names],
-        "datasets": args.data or None,
+        "data": args.data or None,
         "study_heads": "oasis" in names if names else None,
         "model": args.model if is_oasis else None,
         "vary": vary.parse_lists(args.vary) or None,

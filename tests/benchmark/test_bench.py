@@ -75,7 +75,7 @@ def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         mini_models.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         methods = [MethodEntry(source=name) for name in ("oasis", "bicubic", "imdn")]
-        request = runner.BenchRequest(datasets="sets", model="little", methods=methods, study_heads=True, out="out")
+        request = runner.BenchRequest(data="sets", model="little", methods=methods, study_heads=True, out="out")
         with contextlib.redirect_stderr(io.StringIO()) as output:
             assert runner.Bench(request).run().complete
         yield BenchRun(request, Path("out"), re.split("[\r\n]", output.getvalue()))

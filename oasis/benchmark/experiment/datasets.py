@@ -28,7 +28,7 @@ def listed_datasets(request: BenchRequest, ignored: Sequence[Path]) -> tuple[tup
     """Return the items that name each dataset of a request, and those datasets.
 
     Args:
-        request: Its `datasets` may be folders of several.
+        request: Its `data` may be folders of several.
         ignored: Folders that hold results, not datasets.
 
     Raises:
@@ -36,15 +36,15 @@ def listed_datasets(request: BenchRequest, ignored: Sequence[Path]) -> tuple[tup
         UserError: If a dataset or an input is not found, or if two datasets have one name.
     """
     search = _Search(request, ignored)
-    if request.datasets:
-        found = [_Item(entry, search.datasets_of(entry)) for entry in request.datasets]
+    if request.data:
+        found = [_Item(entry, search.datasets_of(entry)) for entry in request.data]
         every = [dataset for item in found for dataset in item.datasets]
         items = _told_apart([one for item in found for one in search.items_of(item)])
         datasets = [dataset for item in items for dataset in item.datasets]
     else:
         every = discovery.find_datasets(None, names=request.sets, inputs=request.inputs, ignored=ignored)
         items, datasets = [], _named(every, request.sets)
-    paths = ", ".join(str(entry.path) for entry in request.datasets)
+    paths = ", ".join(str(entry.path) for entry in request.data)
     _check_names(request.sets, every, f"in {paths}" if paths else "without --data")
     return tuple(item.entry for item in items), [discovery.first_clips(one, request.clips) for one in datasets]
 

@@ -18,6 +18,9 @@ from oasis.errors import UserError, suggest_word
 
 NAME = "experiment.yaml"
 VERSION = 2
+_KEYS = {"data": "datasets"}
+"""The keys of the file that differ from the names of their options."""
+KINDS = {_KEYS.get(name, name): kind for name, kind in kinds_of(BenchRequest).items()}
 _SOURCES = get_args(SourceKind)
 _HEADING = "# Paths are relative to this file. Run it with `oasis bench --config`, and draw it with `oasis report`.\n"
 _Pairs = dict[str, tuple[yaml.Node, yaml.Node]]
@@ -64,12 +67,11 @@ class _Reader:
                 legacy_file.upgrade(root)
             elif versions[0].value != str(VERSION):
                 raise UserError(f"version is {_plain(versions[0])!r}, but this OASIS reads {VERSION}; update OASIS")
-        kinds = kinds_of(BenchRequest)
-        pairs = self._pairs(root, "the file", ["version", *kinds])
+        pairs = self._pairs(root, "the file", ["version", *KINDS])
         del pairs["version"]
         methods = self._methods(pairs.pop("methods")[1]) if "methods" in pairs else []
         datasets = self._datasets(pairs.pop("datasets")[1]) if "datasets" in pairs else []
-        return BenchRequest(methods=tuple(methods), datasets=tuple(datasets), **self._values(pairs, kinds))
+        return BenchRequest(methods=tuple(methods), data=tuple(datasets), **self._values(pairs, KINDS))
 
     def _pairs(self, node: yaml.Node, name: str, keys: Collection[str]) -> _Pairs:
         """Return the entries of a mapping."""
@@ -166,7 +168,7 @@ def as_yaml(value: Any) -> Any:
     if isinstance(value, DatasetEntry) and value == DatasetEntry(path=value.path):
         return str(value.path)
     if is_dataclass(value):
-        return as_yaml(given_options(value))
+        return as_yaml({_KEYS.get(name, name): item for name, item in given_options(value).items()})
     if isinstance(value, Mapping):
         return {name: as_yaml(item) for name, item in value.items() if item is not None}
     if isinstance(value, tuple):

@@ -76,7 +76,7 @@ def _overridden(
     if is_elsewhere and (given.methods or not names.isdisjoint(options.kinds_of(BenchRequest))):
         stored = replace(stored, name="")  # it has become another experiment
     overridden = {name: getattr(BenchRequest(), name) for name in names & {"metrics", "inputs"}}
-    stored = replace(stored, datasets=tuple(replace(entry, **overridden) for entry in stored.datasets))
+    stored = replace(stored, data=tuple(replace(entry, **overridden) for entry in stored.data))
     to_workdir = paths.between(folder, workdir)
     stored = paths.moved(stored, lambda text: paths.expanded(to_workdir(text)))
     if not workdir.samefile(os.curdir):

@@ -87,7 +87,7 @@ def moved(request: BenchRequest, move: Move) -> BenchRequest:
     """Return a request with all its paths moved. Commands are left as they are, because they run in `workdir`."""
     return replace(
         request,
-        datasets=tuple(_moved_dataset(entry, move) for entry in request.datasets),
+        data=tuple(_moved_dataset(entry, move) for entry in request.data),
         reported=request.reported and Path(move(str(request.reported))),
         model=_moved_model(request.model, move),
         metrics=tuple(_moved_code(name, move) for name in request.metrics),

@@ -29,7 +29,7 @@ class Repetition:
 
     def _state_of_inputs(self, request: BenchRequest) -> str | None:
         """Return None if a file is so new that a further change might get the same timestamp."""
-        data = (entry.path for entry in request.datasets)
+        data = (entry.path for entry in request.data)
         paths = [*data, request.reported, files.weights_folder(), *(entry.source for entry in request.methods)]
         states = list(_states(filter(None, paths), {*self._ignored, os.path.abspath(self._out)}))
         if not file_hashes.is_settled(max(changed for *_, changed in states)):
@@ -60,7 +60,7 @@ def _reads_only_files(request: BenchRequest) -> bool:
     )
     has_custom_metrics = any(map(custom_metrics.is_custom, request.metric_words))
     is_plain = request.cache and not (request.budget or request.vary or has_custom_metrics)
-    return bool(entries and request.datasets and are_folders and is_plain)
+    return bool(entries and request.data and are_folders and is_plain)
 
 
 def _states(paths: Iterable[Path | str], ignored: set[str]) -> Iterator[tuple[str, int, int, int, int]]:

@@ -76,7 +76,7 @@ def _settings(requests: Sequence[BenchRequest]) -> BenchRequest:
         controls=max(request.controls for request in requests),
         vary={name: _all(request.vary.get(name, ()) for request in requests) for name in names},
         metrics=_metrics(request.metrics for request in requests),
-        sets=() if any(request.datasets for request in requests) else _all(request.sets for request in requests),
+        sets=() if any(request.data for request in requests) else _all(request.sets for request in requests),
     )
 
 
@@ -106,19 +106,19 @@ def _with_datasets(joined: BenchRequest, requests: Mapping[Source, BenchRequest]
         if inputs[name] and (_unequal(requests.values(), ["inputs"]) or any(other.inputs for _, other in found)):
             entry = replace(entry, inputs=",".join(dict.fromkeys(inputs[name])))
         entries.append(replace(entry, metrics=() if metrics == joined.metrics else metrics or (DEFAULT_METRICS,)))
-    return replace(joined, datasets=tuple(entries))
+    return replace(joined, data=tuple(entries))
 
 
 def _listed(source: Source, request: BenchRequest) -> Iterator[tuple[DatasetEntry, list[str]]]:
     """Yield each item of an experiment's datasets with the names that it has in the scores."""
     planned = (name for name in source.selection.record.planned if "+" not in name)
     groups = [list(names) for _, names in itertools.groupby(planned, datasets.dataset_name)]
-    if len(groups) == len(request.datasets):
-        yield from zip(request.datasets, groups, strict=True)
-    elif len(request.datasets) == 1:
-        yield from ((replace(request.datasets[0], sets=tuple(names)), names) for names in groups)
+    if len(groups) == len(request.data):
+        yield from zip(request.data, groups, strict=True)
+    elif len(request.data) == 1:
+        yield from ((replace(request.data[0], sets=tuple(names)), names) for names in groups)
     else:
-        yield from ((entry, [str(entry.path)]) for entry in request.datasets)
+        yield from ((entry, [str(entry.path)]) for entry in request.data)
 
 
 def _methods(

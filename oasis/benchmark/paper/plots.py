@@ -10,7 +10,17 @@ import matplotlib
 import pandas as pd
 from matplotlib.figure import Figure
 
-from oasis.benchmark.leaderboard.cells import BUSY, COSTS, REPORTED, SIGNS, BoardTable, Column, Line, TableCell, with_unit_prefix
+from oasis.benchmark.leaderboard.cells import (
+    BUSY,
+    COSTS,
+    REPORTED,
+    SIGNS,
+    BoardTable,
+    Column,
+    Line,
+    TableCell,
+    with_unit_prefix,
+)
 from oasis.benchmark.leaderboard.columns import family
 from oasis.benchmark.leaderboard.costs import describe_clip, short_hardware
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow

@@ -33,7 +33,7 @@ def checked_selection(request: BenchRequest, record: RunRecord, folder: Path, re
     if record.sizes:
         parse_regions([*figures.comparison, *figures.temporal], record.sizes)
     _check_dataset("the teaser", record.dataset_titled(figures.teaser.dataset), record)
-    titles = {entry.title.casefold() for entry in request.datasets}
+    titles = {entry.title.casefold() for entry in request.data}
     for name, style in request.tables.by_name.items():
         for dataset in (text for text in style.datasets if text.casefold() not in titles):
             _check_dataset(f"tables.{name}", dataset, record)

@@ -24,7 +24,7 @@ def lay_out(clips):
 
 
 def listed(datasets, **options):
-    entries, found = listed_datasets(BenchRequest(datasets=datasets, **options), [])
+    entries, found = listed_datasets(BenchRequest(data=datasets, **options), [])
     return as_yaml(entries), {dataset.name: " ".join(dataset.clips) for dataset in found}
 
 
@@ -75,7 +75,7 @@ def test_a_title_joins_subfolders_and_folders_of_one_name_are_told_apart():
 def test_each_item_has_its_own_inputs():
     lay_out("Vid4/GT/city mine/GT/a mine/LQ/a")
     items = [{"path": "data/Vid4", "inputs": "bd"}, {"path": "data/mine", "inputs": "lq,bd"}, "clips"]
-    _, found = listed_datasets(BenchRequest(datasets=items, inputs="bi"), [])
+    _, found = listed_datasets(BenchRequest(data=items, inputs="bi"), [])
     recipes = {dataset.name: (dataset.recipe, bool(dataset.inputs)) for dataset in found}
     assert recipes == {
         "vid4-bd": ("bd-mmagic", False),

@@ -208,7 +208,7 @@ OTHER_VALUES = {
         "routing": ROUTING,
         "names": "{clip}_x4",
         "limit": 2,
-        "datasets": Path("data"),
+        "data": Path("data"),
         "inputs": "bd",
         "align": "matrix:reference=601",
         "methods": "infer.py {input} {output}",
@@ -233,12 +233,12 @@ def key_of(kind=None, name="", *, of_model=False):
     Path("recipe.yaml").write_text(yaml.safe_dump(RECIPE | changes[ScriptRecipe]))
     script = ScriptSpec(**{"source": "recipe.yaml", "clone": ".", "weights": "a.pth"} | changes[ScriptSpec])
     source = torch.nn.Upsample(scale_factor=4) if of_model else script
-    options = {"datasets": Path("sets"), "methods": source} | changes[BenchRequest]
+    options = {"data": Path("sets"), "methods": source} | changes[BenchRequest]
     routing = options.pop("routing", ())  # a command takes only its own
     entry = MethodEntry.of(options["methods"], title="mine", version="1", routing=routing)
     request = with_all_methods(BenchRequest(**options | {"methods": [entry]}))
     (method,) = choose_methods(request, Path("heads"))
-    (dataset,) = find_datasets(request.datasets[0].path, inputs=request.inputs)
+    (dataset,) = find_datasets(request.data[0].path, inputs=request.inputs)
     prepared = PreparedDataset(dataset, request.limit, Path("work"), request.allowed.matrix, generates=False)
     return method.output_key(prepared.clips[0])
 
