@@ -201,7 +201,7 @@ def test_folders_outside_the_project_are_not_in_the_file_but_this_machine_rememb
     text = Path("runs/bench/experiment.yaml").read_text()
     assert "private" not in text and "my files" not in text and "/usr/bin/env" in text
     second, _ = request_of(["--config", "runs/bench/experiment.yaml"], monkeypatch)
-    assert (second.datasets, second.vary, second.methods[0]) == (first.datasets, first.vary, first.methods[0])
+    assert (second.data, second.vary, second.methods[0]) == (first.data, first.vary, first.methods[0])
     assert shlex.split(variables.expanded(second.methods[1].source, is_command=True)) == shlex.split(command)
     assert Path("runs/bench/experiment.yaml").read_text() == text
 
@@ -214,10 +214,10 @@ def test_another_machine_needs_the_variable_of_a_folder_or_an_option_in_its_plac
     config = ["--config", "runs/bench/experiment.yaml"]
     assert main(["bench", *config]) == 2
     assert_mentions(capsys.readouterr().err, f"clips {name}")
-    assert request_of([*config, "--data", "clips", "--out", "other"], monkeypatch)[0].datasets[0].path == Path("clips")
+    assert request_of([*config, "--data", "clips", "--out", "other"], monkeypatch)[0].data[0].path == Path("clips")
     theirs = outside.rename(outside.with_name("theirs"))
     monkeypatch.setenv(name, str(theirs))
-    assert request_of(config, monkeypatch)[0].datasets[0].path == theirs / "clips"
+    assert request_of(config, monkeypatch)[0].data[0].path == theirs / "clips"
     assert Path("runs/bench/experiment.yaml").read_text() == text
 
 
@@ -228,7 +228,7 @@ def test_a_run_outside_the_project_does_not_name_it(outside, monkeypatch):
     assert project.parent.name not in text
     os.chdir(out)
     second, _ = request_of(["--config", "experiment.yaml"], monkeypatch)
-    assert (project / second.datasets[0].path).samefile(project / first.datasets[0].path)
+    assert (project / second.data[0].path).samefile(project / first.data[0].path)
     assert (out / "experiment.yaml").read_text() == text
 
 
@@ -293,4 +293,4 @@ def test_odd_commands_arguments_and_paths_are_read_back_as_they_were(
         second, _ = request_of(["--config", "runs/bench/experiment.yaml"], monkeypatch)
         command, code, outputs = (variables.expanded(one.source, is_command=one.is_command) for one in second.methods)
     assert (shlex.split(command), code, outputs) == (words, model, f"{outside}/clips")
-    assert second.datasets == first.datasets and Path("runs/bench/experiment.yaml").read_text() == text
+    assert second.data == first.data and Path("runs/bench/experiment.yaml").read_text() == text
