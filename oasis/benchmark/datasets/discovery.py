@@ -208,7 +208,7 @@ def with_name(dataset: Dataset, title: str) -> Dataset:
 
 def with_generated_input(dataset: Dataset, name: str) -> Dataset:
     """Return the user's own ground truth with one of `OWN_RECIPES` as its input."""
-    description = f"in {dataset.folder}, used as ground truth; the input {name} will be generated"
+    description = f"in {dataset.folder}, used as ground truth; the input {name} is generated if needed"
     return replace(dataset, inputs={}, lq_label="", recipe=OWN_RECIPES[name], description=description)
 
 
@@ -378,8 +378,8 @@ def _describe_generated_input(copy: DatasetCopy) -> str:
     for name in copy.inputs:
         if shift := _shift_of(copy, name):
             option = f"--inputs {name or 'all'}"
-            return f"LQ input will be generated (its own is {shift} pixels off centre; pass {option} to use it anyway)"
-    return "LQ input will be generated"
+            return f"LQ input is generated if needed (its own is {shift} pixels off centre; {option} uses it anyway)"
+    return "LQ input is generated if needed"
 
 
 def _published_dataset(copy: DatasetCopy, name: str) -> Dataset:
@@ -512,7 +512,7 @@ def _label(data: Path, folder: Path) -> str:
 
 def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inputs: Mapping[str, Path]) -> Dataset:
     names = tuple(gt_paths or inputs)
-    how = "with their LQ input" if inputs else "used as ground truth; bicubic LQ input will be generated"
+    how = "with their LQ input" if inputs else "used as ground truth; bicubic LQ input is generated if needed"
     dataset = Dataset(
         card=layout.card_of_clip_names(clips.clip_name(folder), names, has_gt=bool(gt_paths)),
         clips=names,
