@@ -90,4 +90,4 @@ def test_corners_lie_in_the_order_of_progress(schedule: Schedule) -> None:
 def test_an_edited_preset_that_does_not_fit_is_refused_by_name(name: str) -> None:
     data = yaml.safe_load(Path(stages.__file__).with_name("presets.yaml").read_text())["tiny"]
     with pytest.raises(ValueError, match=rf"field 'mine\.{name}' is 'small'; allowed: "):
-        Field("mine", data | {name: "small"}).as_dataclass(stages.Preset, optional=stages._OPTIONAL)
+        stages.read_presets({"mine": Field("mine", data | {name: "small"})})
