@@ -1,7 +1,7 @@
 """Describe a run in the record from which its tables and figures are drawn."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -107,15 +107,21 @@ def recorded_clips(rows: Sequence[BenchRow], out: Path) -> dict[str, dict[str, R
     clips = defaultdict[str, dict[str, RecordedClip]](dict)
     for row in rows:
         for name, path in row.scored_outputs().items():
-            clip, known = row.clips[name], clips[row.prepared.dataset]
+            known = clips[row.prepared.dataset]
             if name not in known:
-                gt = file(clip.gt) if clip.gt else None
-                is_derived = clip.recipe and name not in row.prepared.generated
-                lq = gt._replace(recipe=clip.recipe) if gt and is_derived else file(clip.lq)
-                known[name] = RecordedClip(list(clip.size), lq, gt, {})
+                known[name] = _without_outputs(row, name, file)
             output = file(path, row.outputs[name].record.sha256, row.output_matrix(name))
             known[name] = known[name]._replace(outputs={**known[name].outputs, row.method.name: output})
     return dict(clips)
+
+
+def _without_outputs(row: BenchRow, name: str, file: Callable[[Path], ClipFile]) -> RecordedClip:
+    """Return the files of a clip. An input that was never generated is recorded as its ground truth and recipe."""
+    clip = row.clips[name]
+    gt = file(clip.gt) if clip.gt else None
+    is_derived = clip.recipe and name not in row.prepared.generated
+    lq = gt._replace(recipe=clip.recipe) if gt and is_derived else file(clip.lq)
+    return RecordedClip(list(clip.size), lq, gt, {})
 
 
 def dense_partners(record: RunRecord) -> dict[str, str]:
