@@ -44,7 +44,7 @@ def test_basicvsr_is_analysed_on_cuda(tmp_path: Path) -> None:
 
 def test_gpu_tests_of_every_folder_are_run(tmp_path: Path) -> None:
     paths = [argument for argument in on_gpu.STEPS[1].arguments(tmp_path) if argument.startswith("tests/")]
-    assert {Path(path).parts[1] for path in paths} >= {"model", "heads", "benchmark", "repository"}
+    assert {Path(path).parts[1] for path in paths} >= {"model", "heads", "upscaling", "repository"}
     assert paths[0].startswith("tests/model/") and "tests/cli/test_on_standin.py" not in paths
 
 
