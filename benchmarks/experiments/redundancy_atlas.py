@@ -2,8 +2,8 @@
 
     python benchmarks/experiments/redundancy_atlas.py --gt Vid4/GT --animation CLIPS --files craft=CRAFT.pth
 
-An interrupted run resumes, and a finished analysis in --work is taken as it is. Without --gt, the page, the figures,
-the leaderboard and the README's tables are made again from the stored rows.
+An interrupted run resumes, and a finished analysis in --work is taken as it is. Without --gt, the page and the
+figures are made again from the stored rows.
 """
 
 import argparse
@@ -19,7 +19,6 @@ from jinja2 import Environment, StrictUndefined
 from matplotlib.figure import Figure
 
 import oasis
-from oasis import cli
 from oasis.core import files
 from oasis.core.pages import plotting
 from oasis.redundancy.executing import aggregation
@@ -168,7 +167,7 @@ def context_row(profile: pd.DataFrame) -> dict[str, float]:
 
 def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
     """Return the atlas's rows of Vid4, and those of VideoLQ, whose clips are numbered and have no ground truth."""
-    clips = pd.read_csv(stored / "key_frames.csv", dtype={"clip": str}).query("step == 1")
+    clips = pd.read_csv(stored / "key_frames.csv", dtype={"clip": str})
     is_videolq = clips["clip"].str.fullmatch(r"\d{3}") & clips["original_psnr"].isna()
     return clips[clips["clip"].isin(("calendar", "city", "foliage", "walk"))], clips[is_videolq]
 
@@ -243,8 +242,6 @@ def main() -> None:
             print(f"warning: {name} was skipped: {error}", file=sys.stderr)
     write_page(args.reports)
     print(args.reports / "redundancy.md")
-    if (args.reports / "results").is_dir():
-        sys.exit(cli.main(["report", "--folder", str(args.reports)]))
 
 
 if __name__ == "__main__":

@@ -16,7 +16,6 @@ from typing import Any
 
 import matplotlib
 import pandas as pd
-import routed_speed
 import torch
 import torch.nn.functional as F
 from matplotlib.figure import Figure
@@ -52,6 +51,7 @@ DAMAGED, BLUR, NOISE = slice(5, 9), 2.0, 15.0
 """The frames of one latent frame, and the standard deviations of their blur in LQ pixels and noise in 8-bit levels."""
 TILE = 32
 """The side of the tiles among which the worst is found, in output pixels."""
+IMAGENET_MEAN, IMAGENET_STD = torch.tensor([[0.485, 0.456, 0.406], [0.229, 0.224, 0.225]])[..., None, None]
 Scorer = Callable[[Tensor], dict[str, Any]]
 
 
@@ -116,27 +116,30 @@ class Dinov2:
     """DINOv2-small on the first frame of each clip at 700x700 pixels, calibrated on one frame."""
 
     def __init__(self, data: Path) -> None:
-        self.data, self.case = data, routed_speed.dinov2()
+        from transformers import AutoModel
+
+        self.data, self.model = data, AutoModel.from_pretrained("facebook/dinov2-small")
         self.calibrate = self.forward(CALIBRATION[0], None)
 
     def candidates(self, gradients: bool) -> Candidates:
         """Measure the candidates on the calibration input."""
-        return profile_summaries(self.case.model, self.calibrate, self.case.patterns, gradients=gradients)
+        return profile_summaries(self.model, self.calibrate, ["window-10x10"], gradients=gradients)
 
     def write_head_statistics(self, patterns: list[str], path: Path) -> None:
         """Write the KL divergences on the calibration input."""
-        table = heads.HeadTable(self.case.model, patterns)
-        with heads.watch(self.case.model, table):
+        table = heads.HeadTable(self.model, patterns)
+        with heads.watch(self.model, table):
             self.calibrate()
         table.save(path)
 
     def forward(self, name: str, table: RoutingTable | None) -> Callable[[], Tensor]:
         """Return the forward pass on a clip, routed by a table or dense."""
-        model, inputs = self.case.model, self.case.inputs(self.data / name)
+        image = F.interpolate(read_clip(self.data / name, 1).frames / 255, (700, 700), mode="bicubic", antialias=True)
+        model, pixels = self.model, (image - IMAGENET_MEAN) / IMAGENET_STD
         if table is not None:
             model = copy.deepcopy(model, {id(weight): weight for weight in model.parameters()})
             adapters.route(model, table)
-        return lambda: model(**inputs)[0]
+        return lambda: model(pixel_values=pixels)[0]
 
     def scorer(self, name: str) -> Scorer:
         """Return a function that scores an output for a clip."""

@@ -1,14 +1,18 @@
 """Compare the sliding 3x5x5 window with fixed cells of that size: their time, and the heads that they select.
 
-    python benchmarks/experiments/sliding_window.py time --csv reports/results/sliding_time.csv
-    python benchmarks/experiments/sliding_window.py heads VIDEOS --csv reports/results/sliding_heads.csv
+    python benchmarks/experiments/sliding_window.py --csv reports/results/sliding_time.csv
+    python benchmarks/experiments/sliding_window.py VIDEOS --csv reports/results/sliding_heads.csv
 
-"time" runs one attention layer at 9x45x80 tokens (33 frames of 720p) in alternating rounds, on one thread, and reports
-CPU time. "heads" routes the tiny model and the miniature Wan with either window on every second video of a folder, and
-measures the error of their outputs on the other videos.
+Without videos, one attention layer at 9x45x80 tokens (33 frames of 720p) runs in alternating rounds, on one thread, and
+CPU time is reported. With them, the tiny model and the miniature Wan are routed with either window on every second
+video, and the error of their outputs is measured on the other videos.
+
+Arguments:
+    videos [FOLDER]  videos of 17x240x240 or more
+    --rounds N=3     timed rounds
+    --csv OUT.csv    also write the table
 """
 
-import argparse
 import statistics
 import time
 from collections.abc import Iterator
@@ -22,8 +26,8 @@ from torch import Tensor
 from oasis.attention.kernels import attend
 from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
-from oasis.cli.failures import exit_status
 from oasis.cli.options import check_result_file
+from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files.dataframes import read_csv
 from oasis.data import clips
@@ -108,28 +112,19 @@ def compare_heads(name: str, videos: Path) -> Iterator[dict[str, Any]]:
             }
 
 
-def main() -> None:
+def main(videos: Path | None, rounds: int, csv: Path | None) -> None:
     """Print the table of one comparison, and write it if asked."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("what", choices=("time", "heads"))
-    parser.add_argument("videos", nargs="?", type=Path, help="for heads: a folder of videos of 17x240x240 or more")
-    parser.add_argument("--rounds", type=int, default=3, help="for time (default: 3)")
-    parser.add_argument("--csv", type=Path, help="write the table to this file")
-    args = parser.parse_args()
-    if (args.what == "heads") != (args.videos is not None) or args.rounds < 1:
-        parser.error("heads needs a folder of videos and time takes none; --rounds must be at least 1")
-    if args.csv:
-        result_column = "sliding_s" if args.what == "time" else "changed_by_window"
-        check_result_file(args.csv, lambda path: read_csv(path, usecols=[result_column]))
+    if csv:
+        check_result_file(csv, lambda path: read_csv(path, usecols=["changed_by_window" if videos else "sliding_s"]))
     torch.set_num_threads(1)
-    if args.what == "time":
-        table = pd.DataFrame(time_windows(args.rounds))
+    if videos:
+        table = pd.DataFrame(row for name in MODELS for row in compare_heads(name, videos))
     else:
-        table = pd.DataFrame(row for name in MODELS for row in compare_heads(name, args.videos))
+        table = pd.DataFrame(time_windows(rounds))
     print(table.to_string(index=False, float_format="{:.4g}".format))
-    if args.csv:
-        files.write_csv(args.csv, table, 4)
+    if csv:
+        files.write_csv(csv, table, 4)
 
 
 if __name__ == "__main__":
-    raise SystemExit(exit_status(main))
+    raise SystemExit(run_script(__doc__, main))

@@ -10,7 +10,6 @@ Arguments:
     --heads N=12            number of heads
     --d N=128               channels of a head
     --operators             also list the operators of each row
-    --no-model              leave out the ceiling for the whole model
 """
 
 from collections.abc import Sequence
@@ -26,9 +25,6 @@ from oasis.attention.patterns import GLOBAL, Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli.programs import run_script
 from oasis.cli.values import parse_sizes
-from oasis.model.configs import WAN_1_3B
-from oasis.profiling.gpu.api import forecast
-from oasis.profiling.presets import preset_without_values
 from oasis.routing.shares import THIRDS
 
 GRIDS = ("9x45x80", "6x30x50")
@@ -40,7 +36,6 @@ ROUTINGS = (
     "window-9x10+summary256",
     "window-9x10+summary1024",
 )
-CLIP = (33, 180, 320)
 
 
 class Layer(NamedTuple):
@@ -104,20 +99,7 @@ def operator_table(counts: Sequence[Count]) -> pd.DataFrame:
     return pd.DataFrame(rows).groupby("operator", sort=False).sum()
 
 
-def model_ceilings() -> dict[str, float]:
-    """Return how much faster the full-size model would upscale `CLIP` if its self-attention took no time."""
-    model = preset_without_values(WAN_1_3B, None, torch.bfloat16)
-    clip = torch.empty(1, 3, *CLIP, dtype=torch.bfloat16, device="meta")
-    dit = WAN_1_3B.dit
-    attention = Layer((GLOBAL,) * dit.heads, Grid(*parse_sizes("grid", GRIDS[0], 3)), dit.head_dim).operators()
-    return {
-        gpu: 1 / (1 - dit.layers * seconds(attention, gpu) / forecast(model, clip, gpu=gpu).seconds) for gpu in GPUS
-    }
-
-
-def estimate(
-    grid: list[str] | None, routing: list[str] | None, heads: int, d: int, operators: bool, no_model: bool
-) -> None:
+def estimate(grid: list[str] | None, routing: list[str] | None, heads: int, d: int, operators: bool) -> None:
     grids = [Grid(*parse_sizes("--grid", text, 3)) for text in grid or GRIDS]
     routings = [patterns_of_layer(text, heads) for text in routing or ROUTINGS]
     print(f"ESTIMATED, not measured: {heads} heads of {d} channels in bfloat16, speed against dense attention")
@@ -131,9 +113,6 @@ def estimate(
                     f"\n{name}, {kernels}\n{operator_table(layer.operators(on_triton)).to_string(float_format='%.3f')}"
                 )
         print(f"\n{tokens} tokens\n{pd.DataFrame.from_dict(rows, orient='index').to_string(float_format='%.2f')}")
-    if not no_model:
-        ceilings = " and ".join(f"{ceiling:.2f} on an {gpu}" for gpu, ceiling in model_ceilings().items())
-        print(f"\nESTIMATED speed of {WAN_1_3B.name} on {'x'.join(map(str, CLIP))} with free attention: {ceilings}")
 
 
 if __name__ == "__main__":

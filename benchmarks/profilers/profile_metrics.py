@@ -1,14 +1,13 @@
-"""Measure CPU time per frame and peak memory of metrics on one thread, beside pyiqa and another checkout of OASIS.
+"""Measure CPU time per frame and peak memory of metrics on one thread, beside pyiqa.
 
 Each measurement has its own process. By default, frames are 1280x720 with ground truth, and 2560x1440 without.
 
 Arguments:
     clip PATH          a video or a folder of frames, which are resized
     --metrics NAMES    metrics, separated by commas (default: five expensive ones)
-    --baseline FOLDER  another checkout, such as one made by `git worktree add`
     --height N         the rows of the frames, which are 16:9
     --seconds N=5      stop scoring further frames after this time; the median is reported
-    --side ours|baseline|pyiqa  measure one metric in this process, and print the result as JSON
+    --side ours|pyiqa  measure one metric in this process, and print the result as JSON
     --csv OUT.csv      also write the rows to this file
 """
 
@@ -30,16 +29,16 @@ from PIL import Image
 from result_rows import KEEPING_MEMORY, append_rows, software_and_cores
 
 from oasis.cli.programs import run_script
-from oasis.core.runs import limits
+from oasis.core.runs import allocator, limits
 from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights
 from oasis.errors import UserError
 from oasis.score import registry
 from oasis.score.metrics import groups, loading, perceptual
-from oasis.score.metrics.meter import Frame, FramePair, Framewise, Meter, Pairwise, Setting, known
+from oasis.score.metrics.meter import Frame, Framewise, Meter, Pairwise, Setting
 
 DEFAULT_METRICS = ("ewarp@dis-output-full-occ-x1000", "niqe@basicsr", "clipiqa@pyiqa", "dists@pyiqa", "lpips@alex")
-IN_PYIQA = (*DEFAULT_METRICS[1:], "psnr@y", "ssim@y", "tlp@stablevsr")
+IN_PYIQA = DEFAULT_METRICS[1:]
 MAX_FRAMES = 6
 
 
@@ -58,11 +57,6 @@ def reference_score(name: str) -> Callable[[Frame, Frame], float]:
         with mock.patch.object(clipiqa_arch, "load", return_value=clip):
             network = clipiqa_arch.CLIPIQA().eval()
         return lambda output, _: float(network(output.tensor))
-    if name in ("psnr@y", "ssim@y"):
-        import pyiqa
-
-        metric = pyiqa.create_metric(name.removesuffix("@y"), device="cpu", test_y_channel=True, color_space="ycbcr")
-        return lambda output, gt: float(metric(output.tensor, gt.tensor))
     distance = (
         perceptual._load_dists(paths[0], paths[1], "cpu") if name == "dists@pyiqa" else perceptual.lpips_network("alex")
     )
@@ -70,19 +64,9 @@ def reference_score(name: str) -> Callable[[Frame, Frame], float]:
 
 
 def make_meter(name: str, side: str, setting: Setting) -> Meter:
-    if side == "pyiqa" and name == "tlp@stablevsr":
-        lpips = reference_score("lpips@alex")
-
-        def tlp(_: int, before: FramePair, now: FramePair) -> float:
-            return 1000 * abs(lpips(before.output, now.output) - lpips(known(before.reference), known(now.reference)))
-
-        return Pairwise({name: tlp}, setting)
     if side == "pyiqa":
         return Framewise({name: reference_score(name)}, setting)
-    if side == "ours":
-        from oasis.core.runs import allocator  # the baseline may lack it
-
-        allocator.keep_freed_memory()
+    allocator.keep_freed_memory()
     meters, errors = groups.make_meters([name], setting)
     if errors:
         raise UserError(str(errors[name]))
@@ -116,14 +100,10 @@ def measure(clip: Path, name: str, side: str, seconds: int, height: int) -> dict
     }
 
 
-def measure_in_process(
-    clip: Path, name: str, side: str, seconds: int, height: int, baseline: Path | None
-) -> dict[str, object]:
+def measure_in_process(clip: Path, name: str, side: str, seconds: int, height: int) -> dict[str, object]:
     environment = os.environ | {"OMP_NUM_THREADS": "1", "GLIBC_TUNABLES": ""}
     if side == "pyiqa":
         environment |= KEEPING_MEMORY
-    if side == "baseline":
-        environment["PYTHONPATH"] = str(baseline)
     command = [sys.executable, __file__, str(clip), "--metrics", name, "--side", side, "--seconds", str(seconds)]
     command += ["--height", str(height)]
     process = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
@@ -133,25 +113,17 @@ def measure_in_process(
 
 
 def profile_metrics(
-    clip: Path,
-    metrics: str | None,
-    baseline: Path | None,
-    height: int | None,
-    seconds: int,
-    side: str | None,
-    csv: Path | None,
+    clip: Path, metrics: str | None, height: int | None, seconds: int, side: str | None, csv: Path | None
 ) -> None:
     names = registry.parse_names(metrics) if metrics else DEFAULT_METRICS
     heights = {name: height or (720 if registry.find(name).needs_gt else 1440) for name in names}
     if side:
         print(json.dumps(measure(clip, names[0], side, seconds, heights[names[0]])))
         return
-    if baseline and not (baseline / "oasis").is_dir():
-        raise UserError(f"--baseline is {baseline}, which has no folder oasis; pass the root of a checkout")
     rows = []
     for name in names:
-        sides = itertools.compress(("baseline", "ours", "pyiqa"), (baseline, True, name in IN_PYIQA))
-        rows += [measure_in_process(clip, name, one, seconds, heights[name], baseline) for one in sides]
+        sides = ("ours", "pyiqa") if name in IN_PYIQA else ("ours",)
+        rows += [measure_in_process(clip, name, one, seconds, heights[name]) for one in sides]
     table = pd.DataFrame(rows)
     print(table.to_string(index=False))
     append_rows(csv, table.assign(**software_and_cores("torch", "pyiqa")))

@@ -26,7 +26,7 @@ from jaxtyping import UInt8
 from matplotlib.figure import Figure
 from numpy import ndarray
 from PIL import Image, ImageFilter
-from study_tools import check_report_files
+from study_tools import check_report_files, render_page
 
 from oasis.cli.programs import run_script
 from oasis.core import files
@@ -62,7 +62,7 @@ FAULTY = (
     "FastHunyuan/noodles/2025-06-26_285a950_L40S_flash_attn.mp4",
 )
 """The videos into which faults are injected."""
-PUBLISHED = (26.0, 30.0)
+PUBLISHED = (26, 30)
 """PSNR to the dense video that Sparse VideoGen2 reports for Wan 2.1 and HunyuanVideo (arXiv 2505.18875, abstract)."""
 EVERY = 5
 """PSNR is computed on every n-th frame."""
@@ -132,7 +132,7 @@ def write_report(generated: Path | None, out: Path, workers: int) -> None:
         rows = pd.concat([compare_runs(case, generated, workers) for case in CASES])
         files.write_csv(rows_path, rows.sort_values(KEYS))
     rows = pd.read_csv(rows_path, keep_default_na=False)
-    files.write_text(out / "noise.md", "\n".join(page_lines(rows)) + "\n")
+    files.write_text(out / "noise.md", page_text(rows))
     with files.replacing_file(out / "noise.png") as temporary:
         temporary.write_bytes(plotting.render_figure(draw_distances(rows), "png"))
     print(out / "noise.md")
@@ -235,46 +235,28 @@ def mean_psnr(prompt: Prompt, one: str, other: str) -> intervals.Mean:
     return intervals.interval_of_resamples(samples[np.isfinite(samples)], min(len(left), len(right)), mean(left, right))
 
 
-def page_lines(rows: pd.DataFrame) -> Iterator[str]:
-    """Yield the lines of the Markdown page."""
+def page_text(rows: pd.DataFrame) -> str:
+    """Return the Markdown page."""
     prompts = [Prompt(case, rows) for case in CASES]
-    yield from _variation_section(prompts)
-    yield ""
-    yield from _error_rate_section(prompts)
-    yield ""
-    yield from _faults_section(prompts)
-    yield ""
-    yield from _limits_section()
+    return render_page(
+        Path(__file__).with_suffix(".md.j2"),
+        variation=_variation_table(prompts).strip(),
+        error_rates=_error_rate_table(prompts).strip(),
+        faults=_fault_table(prompts).strip(),
+        published=PUBLISHED,
+        calibration=CALIBRATION_RUNS,
+        every=EVERY,
+        draws=DRAWS,
+    )
 
 
-def _variation_section(prompts: Sequence[Prompt]) -> Iterator[str]:
-    yield "# Run-to-run variation of generated videos"
-    yield ""
-    yield (
-        "The same model, prompt and seed produce a different video on another GPU or with another attention kernel. "
-        "This noise floor depends on the prompt, so the PSNR of a sparse run to a dense one means little by itself. "
-        f"Sparse VideoGen2 reports up to {PUBLISHED[1]:.0f} dB for HunyuanVideo and {PUBLISHED[0]:.0f} dB for Wan 2.1 "
-        "(*reported*, [arXiv 2505.18875](https://arxiv.org/abs/2505.18875)). Here, two dense runs reach a much "
-        "higher PSNR than that for one prompt, but a similar PSNR for the others."
-    )
-    yield ""
-    yield "![PSNR between pairs of runs, by prompt; reported values of sparse attention as a band](noise.png)"
-    yield ""
-    yield (
-        "The data are 45 reference videos from the tests of [FastVideo](https://github.com/hao-ai-lab/FastVideo) "
-        "(Apache-2.0), grouped by the version of the pipeline that generated them. PSNR is computed on RGB at full "
-        f"resolution, on one frame in {EVERY}; brackets are 95 % confidence intervals over runs. "
-        "`benchmarks/studies/noise_of_runs.py` generates this page from [results/noise.csv](results/noise.csv)."
-    )
-    yield ""
+def _variation_table(prompts: Sequence[Prompt]) -> str:
     rows = []
     for prompt in prompts:
         names = list(prompt.runs)
         for one, other in [(name, name) for name in names] + list(itertools.pairwise(names)):
             rows.append(_row_of_psnr(prompt, one, other))
-    yield from markdown_table(
-        ["Model/prompt", "Pipeline versions", "Pairs", "Mean PSNR", "Range"], rows, "llrl"
-    ).splitlines()
+    return markdown_table(["Model/prompt", "Pipeline versions", "Pairs", "Mean PSNR", "Range"], rows, "llrl")
 
 
 def _row_of_psnr(prompt: Prompt, one: str, other: str) -> list[object]:
@@ -286,23 +268,14 @@ def _row_of_psnr(prompt: Prompt, one: str, other: str) -> list[object]:
     return [prompt.case, what, len(values), psnr, f"{min(values):.1f} to {max(values):.1f}"]
 
 
-def _error_rate_section(prompts: Sequence[Prompt]) -> Iterator[str]:
-    chosen = " of ".join(reversed(CALIBRATION_RUNS))
-    yield "## How often the regression test is right"
-    yield ""
-    yield (
-        "`oasis verify --references` compares a new run with reference runs, and answers *changed*, *noise* or *too "
-        f"few references*. The table gives their range over groups of runs, each with {DRAWS} draws of the references. "
-        f"The thresholds were calibrated on one group of runs ({chosen}), and the other groups are held out."
-    )
-    yield ""
+def _error_rate_table(prompts: Sequence[Prompt]) -> str:
     header = ["Pipeline version of the new run", "References", "Changed", "Too few references", "Noise"]
     same = [(prompt, name, name) for prompt in prompts for name in prompt.runs]
     changed = [(prompt, *pair) for prompt in prompts for pair in itertools.pairwise(prompt.runs)]
     changed += [(prompt, other, one) for prompt, one, other in changed]
     rows = [["the same", count, *_ranges(same, count)] for count in COUNTS]
     rows += [["another", count, *_ranges(changed, count)] for count in (2, 3)]
-    yield from markdown_table(header, rows, "lr").splitlines()
+    return markdown_table(header, rows, "lr")
 
 
 def _ranges(groups: Sequence[tuple[Prompt, str, str]], count: int) -> Iterator[str]:
@@ -313,18 +286,12 @@ def _ranges(groups: Sequence[tuple[Prompt, str, str]], count: int) -> Iterator[s
         yield " to ".join(dict.fromkeys(f"{number / DRAWS:.1%}" for number in draws[:1] + draws[-1:]))
 
 
-def _faults_section(prompts: Sequence[Prompt]) -> Iterator[str]:
-    yield "## Injected faults"
-    yield ""
-    yield f"Detection rate over {DRAWS} draws of 3 references. Faint faults are missed where the noise floor is high."
-    yield ""
+def _fault_table(prompts: Sequence[Prompt]) -> str:
     videos = [Path(name) for name in FAULTY]
     rows = []
     for fault in FAULTS:
         rows.append([FAULT_LABELS.get(fault, fault), *(_share_caught(prompts, video, fault) for video in videos)])
-    yield from markdown_table(
-        ["Fault", *(f"{video.parent} ({video.name[:10]})" for video in videos)], rows, "lr"
-    ).splitlines()
+    return markdown_table(["Fault", *(f"{video.parent} ({video.name[:10]})" for video in videos)], rows, "lr")
 
 
 def _share_caught(prompts: Sequence[Prompt], video: Path, fault: str) -> str:
@@ -333,24 +300,6 @@ def _share_caught(prompts: Sequence[Prompt], video: Path, fault: str) -> str:
     pipeline = next(name for name, runs in prompt.runs.items() if video.stem in runs)
     answers = prompt.shares(pipeline, pipeline, 3, fault, video.stem)
     return f"{answers['changed'] / DRAWS:.0%}" if answers else ""
-
-
-def _limits_section() -> Iterator[str]:
-    yield "## Limits"
-    yield ""
-    yield (
-        "- The data covers two prompts, two models and one team's pipeline. The test's distance metrics were designed "
-        "on all of these videos, so other prompts and models may be harder."
-    )
-    yield (
-        f"- The draws reuse videos, so the rates are less precise than {DRAWS} draws suggest. A group of four runs has "
-        "only four videos to test."
-    )
-    yield (
-        "- Pipeline versions are inferred from FastVideo's commit history. An undocumented change would count as a "
-        "false alarm."
-    )
-    yield "- The test detects changes; it does not say whether a changed video is worse."
 
 
 def draw_distances(rows: pd.DataFrame) -> Figure:

@@ -29,8 +29,6 @@ from oasis.score.explain.matching import Finding, Reading
 from oasis.score.request import Plan, ScoreRequest, plan
 
 TITLE = "# Protocols recovered from reported values"
-_FIRST_LINES = (TITLE, "| Method | Test set | Printed | Found |")
-"""How a page of this script starts, in the current and the legacy format."""
 
 
 class Recovered(NamedTuple):
@@ -44,7 +42,7 @@ class Recovered(NamedTuple):
 
 def recover(gt: Path | None, work: Path, out: Path, workers: int) -> int:
     """Write the table; return 1 if a protocol was not found, or none of the outputs is there."""
-    files.check_overwrite([out], may_replace=lambda path: records.read_text(path).startswith(_FIRST_LINES))
+    files.check_overwrite([out], may_replace=lambda path: records.read_text(path).startswith(TITLE))
     recovered = [_recover_row(row, clips, workers) for row in REPORTED if (clips := _find_outputs(row, work, gt))]
     if not recovered:
         raise ValueError(f"{work} contains no outputs of a method with reported values. Run `reproduce.py` first.")

@@ -13,7 +13,6 @@ Arguments:
     --metrics NAMES=leaderboard  metrics to compute in addition to the reported ones
     --work PLACE=runs/reproduce  folder for clips, outputs and scores
     --out PLACE        folder for reproduced.md and results/ (default: the same as --work)
-    --time             only time the methods that have scores, interleaved, on a few frames
 """
 
 import sys
@@ -23,21 +22,14 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from jaxtyping import UInt8
 from study_tools import run_commands
-from torch import Tensor
 
 from oasis.cli.options import check_result_file
 from oasis.cli.programs import run_script
 from oasis.core import files
 from oasis.core.files import records, tables
 from oasis.core.files.markdown import markdown_table
-from oasis.core.runs.timing.results import time_functions
-from oasis.core.runs.timing.rounds import wall_clock
 from oasis.data import cards, weights
-from oasis.data.video.reading import read_clip
-from oasis.networks.upscaler import Network, load_network
-from oasis.networks.upscaling import upscale
 from oasis.score import summary
 
 MODELS = {"oasis-tiny-dense": "tiny"}
@@ -46,8 +38,6 @@ MODELS = {"oasis-tiny-dense": "tiny"}
 
 ALIGN = {"vid4-real": "as-is"}
 """Alignment policy by dataset. Strong noise and blur reduce contrast, which the alignment check would reject."""
-FRAMES, ROUNDS = 5, 3
-"""The numbers of frames and of rounds for timing."""
 
 
 class ReportedRow(NamedTuple):
@@ -87,31 +77,19 @@ REPORTED = (
 
 
 TITLE = "# Reproduction of reported results"
-_FIRST_LINES = (TITLE, "| Method | Test set | Measure | Printed |")
-"""How a page of this script starts, in the current and the legacy format."""
 
 
 def reproduce(
-    method: str | None,
-    dataset: str | None,
-    gt: Path | None,
-    metrics: str,
-    work: Path,
-    out: Path | None,
-    time: bool,
+    method: str | None, dataset: str | None, gt: Path | None, metrics: str, work: Path, out: Path | None
 ) -> int:
     """Run the requested methods, and write the table of all results so far."""
     out = out or work
-    if time:
-        return _time_methods(work, out)
     pairs = [(row.method, row.dataset) for row in REPORTED if method in (None, row.method)]
     if method and dataset:
         pairs = [(method, dataset)]
     if not pairs:
         raise ValueError(f"No reported score is known for {method!r}. Pass a test set, such as vid4-bi, after it.")
-    files.check_overwrite(
-        [out / "reproduced.md"], may_replace=lambda path: records.read_text(path).startswith(_FIRST_LINES)
-    )
+    files.check_overwrite([out / "reproduced.md"], may_replace=lambda path: records.read_text(path).startswith(TITLE))
     failed = []
     for pair in pairs:
         try:
@@ -131,19 +109,8 @@ def _run_method(method: str, dataset: str, gt: Path | None, more_metrics: str, w
     reported = [name for row in REPORTED if (row.method, row.dataset) == (method, dataset) for name in row.values]
     metrics, gt_args = ",".join([*reported, more_metrics]), ["--gt", gt] if gt else []
     policy = ["--align", ALIGN[dataset]] if dataset in ALIGN else []
-    score = [
-        "score",
-        "--dataset",
-        dataset,
-        *gt_args,
-        *policy,
-        "--metrics",
-        metrics,
-        "--method",
-        method,
-        "--out",
-        scores,
-    ]
+    score = ["score", "--dataset", dataset, *gt_args, "--method", method, "--out", scores]
+    score += ["--metrics", metrics, *policy]
     steps: list[list[object]] = [["fetch", *metrics.split(","), *([] if gt else [cards.ground_truth_name(dataset)])]]
     authors, source = work / "authors" / method, "authors"
     if authors.is_dir():
@@ -160,34 +127,6 @@ def _run_method(method: str, dataset: str, gt: Path | None, more_metrics: str, w
     path.parent.mkdir(parents=True, exist_ok=True)
     check_result_file(path, partial(tables.read_rows, row_type=tables.Score))
     files.write_text(path, (scores / "scores.csv").read_text(encoding="utf-8"))
-
-
-def _time_methods(work: Path, out: Path) -> int:
-    """Time all methods that have scores, interleaved, on the first frames of one clip, and write the results."""
-    inputs = sorted(work.glob("vid4-*/lq/calendar"))
-    if not inputs:
-        raise ValueError(f"{work} contains no Vid4 clip. Run this script without --time first.")
-    lq = read_clip(inputs[0]).frames[:FRAMES]
-    names = {path.name.rpartition("-vid4-")[0] for path in (out / "results" / "measured").glob("*-vid4-*.csv")}
-    names = {name for name in names if not name.endswith("-reduced")}  # these are timed for the atlas
-    loaded = {name: load_network(MODELS.get(name, name), "cpu").model for name in sorted(names)}
-    timings = time_functions(
-        {name: partial(_upscale_clip, network, lq) for name, network in loaded.items()},
-        ROUNDS,
-        "cpu",
-        clock=wall_clock("cpu"),
-        what="model",
-        case="x".join(map(str, (len(lq), *lq.shape[2:]))),
-        backend="torch",
-        frames=len(lq),
-    )
-    timings.write(out / "results" / "timings" / "vid4-cpu.csv")
-    print(out / "results" / "timings" / "vid4-cpu.csv")
-    return 0
-
-
-def _upscale_clip(network: Network, lq: UInt8[Tensor, "t 3 h w"]) -> list[Tensor]:
-    return list(upscale(network, lq, network.tiling(*lq.shape[2:])))
 
 
 def table_lines(folder: Path) -> Iterator[str]:

@@ -1,8 +1,10 @@
-"""Shared code of the studies: checking their output files, and running `oasis` commands."""
+"""Shared code of the studies: checking their output files, rendering their pages, and running `oasis` commands."""
 
 import shlex
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
+
+from jinja2 import Environment, StrictUndefined
 
 from oasis import cli
 from oasis.cli.options import check_result_file
@@ -20,6 +22,14 @@ def check_report_files(rows: Path, columns: Collection[str], *derived: Path) -> 
     """
     check_result_file(rows, lambda path: read_csv(path, usecols=columns))
     files.check_overwrite(derived, may_replace=lambda path: rows.exists())
+
+
+def render_page(template: Path, **values: object) -> str:
+    """Return a Markdown page from its Jinja template."""
+    environment = Environment(
+        undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
+    )
+    return environment.from_string(template.read_text(encoding="utf-8")).render(values)
 
 
 def run_commands(steps: Iterable[Sequence[object]]) -> None:

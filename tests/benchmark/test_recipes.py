@@ -1,4 +1,4 @@
-"""What recipes do about the limits of published scripts. benchmarks/checks/recipe_sizes.py runs those."""
+"""What recipes do about the limits of published scripts."""
 
 import itertools
 import sys

@@ -68,7 +68,6 @@ def test_a_command_replaces_no_file_of_a_user(
     [
         "profile_model --model random-tiny --layers 1 --clip 5x16x24 --csv notes.csv",
         "profile_overlap site --csv notes.csv",
-        "score_peers --data site --out notes.csv",
     ],
 )
 def test_a_profiler_replaces_no_file_of_a_user(

@@ -13,7 +13,7 @@ REPORTS = Path(__file__).parents[2] / "reports"
 @pytest.mark.exhaustive  # CI checks bicubic on a clip of REDS4, in tests/benchmark
 def test_bicubic_on_vid4_has_every_reported_digit(shared: Callable[[str], Path], tmp_path: Path) -> None:
     gt = shared("data/testsets/vid4")
-    assert reproduce.reproduce("bicubic", "vid4-bi", gt, "psnr@y", tmp_path, None, time=False) == 0
+    assert reproduce.reproduce("bicubic", "vid4-bi", gt, "psnr@y", tmp_path, None) == 0
     table = (tmp_path / "reproduced.md").read_text(encoding="utf-8")
     assert "| bicubic | vid4-bi | `psnr@y` | 23.78 | 23.7805 | every digit |" in table
     assert "| bicubic | vid4-bi | `ssim@y` | 0.6347 | 0.6347 | every digit |" in table

@@ -6,9 +6,9 @@ from typing import Any
 
 import matplotlib
 import pandas as pd
-from jinja2 import Environment, StrictUndefined
 from matplotlib.figure import Figure
 from pages import forecast_errors
+from study_tools import render_page
 
 from oasis.core import files
 from oasis.core.pages import plotting
@@ -37,10 +37,8 @@ def write_efficiency(folder: Path, out: Path, methods: Sequence[Mapping[str, Any
         return []
     reported, forecasts = (pd.read_csv(folder / f"{name}.csv") for name in ("reported", "forecasts"))
     rows = pd.DataFrame(methods).sort_values("estimated_seconds", ascending=False)
-    environment = Environment(
-        undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
-    )
-    page = environment.from_string(TEMPLATE.read_text(encoding="utf-8")).render(
+    page = render_page(
+        TEMPLATE,
         text=escape_markdown,
         sizes={size: rows[rows["size"] == size].set_index("method") for size in ("720p", "1080p")},
         memory=_with_memory(rows).to_dict("records"),

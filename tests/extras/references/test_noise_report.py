@@ -25,10 +25,9 @@ def prompts(rows: pd.DataFrame) -> list[Prompt]:
     return [Prompt(case, rows) for case in CASES]
 
 
-def test_the_report_begins_as_its_rows_say(rows: pd.DataFrame) -> None:
-    lines = list(itertools.takewhile(lambda line: "How often" not in line, script.page_lines(rows)))
-    assert len(lines) > 20
-    assert (REPORTS / "noise.md").read_text(encoding="utf-8").startswith("\n".join(lines))
+@pytest.mark.slow
+def test_the_report_is_what_its_rows_say(rows: pd.DataFrame) -> None:
+    assert (REPORTS / "noise.md").read_text(encoding="utf-8") == script.page_text(rows)
 
 
 def test_at_most_one_in_twenty_good_runs_is_called_changed(

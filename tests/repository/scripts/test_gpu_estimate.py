@@ -5,7 +5,7 @@ import torch
 
 pytest.importorskip("triton")
 from attention_launches import counting, seconds
-from estimate_gpu_attention import Layer, estimate_layer, model_ceilings
+from estimate_gpu_attention import Layer, estimate_layer
 
 from oasis.attention.patterns import FRAME, GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
@@ -38,9 +38,3 @@ def test_the_routings_of_the_paper_get_no_slower(name: str) -> None:
     rows = estimate_layer(Layer((GLOBAL,) * 4 + (FRAME,) * 4 + (parse_pattern(name),) * 4, FULL))
     assert rows["default"]["launches"] <= 20 and rows["triton"]["launches"] <= 20
     assert all(rows["default"][gpu] >= rows["torch"][gpu] for gpu in ("A100", "H100"))
-
-
-@pytest.mark.slow
-@pytest.mark.exhaustive
-def test_the_ceiling_of_the_whole_model() -> None:
-    assert model_ceilings() == pytest.approx({"A100": 1.43, "H100": 1.56}, abs=0.05)
