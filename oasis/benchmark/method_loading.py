@@ -23,7 +23,7 @@ from oasis.core.pages.html import file_name
 from oasis.core.runs.user_code import split_reference
 from oasis.errors import UserError, suggest_word
 from oasis.networks.loader import LoadedModel, Routing
-from oasis.networks.reduced.stored_code import require_consent
+from oasis.networks.reduced.recipe import ask_for_consent
 from oasis.networks.spec import ModelSpec
 
 
@@ -116,9 +116,8 @@ def _is_reduced_user_code(text: str) -> bool:
 
 def _ask_for_consent(folder: Path) -> None:
     """Ask whether the code of a reduced model may run. The process that loads it has no terminal."""
-    recipe = json.loads((folder / "reduced.json").read_text(encoding="utf-8-sig"))
     with contextlib.suppress(AttributeError, KeyError, TypeError):  # the loader reports a damaged recipe
-        require_consent(folder, ModelSpec.from_json(recipe["original"]), recipe.get("code"))
+        ask_for_consent(folder)
 
 
 def _renamed(choices: list[network_choices.NetworkChoice], title: str) -> list[network_choices.NetworkChoice]:

@@ -191,6 +191,7 @@ def _harm(args: argparse.Namespace) -> None:
     """
     from oasis.heads.models import default_patterns
     from oasis.heads.studies.harm import measure as harm
+    from oasis.heads.studies.harm.legacy import patterns_to_resume
 
     study_request = dataclass_from_arguments(
         harm.HarmRequest,
@@ -201,8 +202,8 @@ def _harm(args: argparse.Namespace) -> None:
         diffusers=diffusers_options(args),
     )
     out, work = _folders(args, "harm")
-    if not args.patterns:  # a run that began under earlier defaults keeps them
-        study_request = replace(study_request, patterns=harm.patterns_to_resume(study_request.patterns, work))
+    if not args.patterns:  # a run that has begun keeps its patterns
+        study_request = replace(study_request, patterns=patterns_to_resume(study_request.patterns, work))
     with keeping_edits(out, ALL):
         _print_findings(harm.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from oasis.core import files
-from oasis.data import clips
+from oasis.data import clips, legacy
 from oasis.data.video import containers, folders, stills
 from oasis.data.video.entries import visible_entries
 from oasis.errors import UserError
@@ -43,8 +43,8 @@ class OutputNaming:
         record = self.read_record(out)
         if record is None:
             return False
-        if "source_path" not in record and "clip" in record:  # a record of `oasis degrade` in 0.1.0
-            return record["clip"] == clips.clip_name(source)
+        if name := legacy.sole_clip_name(record):
+            return name == clips.clip_name(source)
         has_same_path = record.get("source_path") == relative_source_path(out, source)
         if not has_same_path and not self._has_hash(source, record["source_sha256"]):
             return False

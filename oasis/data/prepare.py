@@ -24,7 +24,7 @@ from oasis.core import files
 from oasis.core.files import records
 from oasis.core.runs import limits
 from oasis.core.runs.store import log_cached
-from oasis.data import builtin, clips
+from oasis.data import builtin, clips, legacy
 from oasis.data.clips import PixelHash, hash_pixels
 from oasis.data.degrade import recipes
 from oasis.data.degrade.recipes import Pixels
@@ -174,7 +174,7 @@ class _PreparedFolder:
         return clean
 
     def _has_recipe(self, name: str, listed: Mapping[str, Any]) -> bool:
-        sha256 = listed.get("recipe_sha256")  # absent for fixed recipes and in earlier versions
+        sha256 = listed.get("recipe_sha256")  # absent for fixed recipes
         path = self.out / "recipes" / f"{name}.json"
         return sha256 is None or (path.is_file() and files.sha256(path) == sha256)
 
@@ -186,7 +186,7 @@ class _PreparedFolder:
             if isinstance(clean.source, Path) and clean.source.resolve().is_relative_to(target):
                 raise UserError(f"{clean.source}: this ground truth would be overwritten; write to another folder")
         self.out.mkdir(parents=True, exist_ok=True)
-        self.record["clips"].pop(name, None)  # an earlier version, which is now replaced
+        self.record["clips"].pop(name, None)  # its files are about to be replaced
         self._save()  # before the first clip too, so that an interrupted run recognises its folder
         for part, frames in parts.items():
             with files.replacing_folder(self.out / part) as temporary:
@@ -336,7 +336,7 @@ def _finished_record(out: Path, settings: Mapping[str, Any]) -> Mapping[str, Any
     record = DEGRADED_OUTPUTS.read_record(out)
     if record is None:
         return None
-    recorded = {"fps": settings.get("fps"), **record}  # earlier versions noted none
+    recorded = legacy.with_frame_rate(record, settings.get("fps"))
     return record if settings.items() <= recorded.items() and _has_pixels(out, record["lq_sha256"]) else None
 
 

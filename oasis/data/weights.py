@@ -12,15 +12,10 @@ from typing import Any, Literal
 
 from oasis.core import files
 from oasis.core.files import records, weights_folder
+from oasis.data import legacy
 from oasis.errors import UserError
 
 State = Literal["here", "missing", "wrong"]
-
-_COMPLETE_NETWORKS = {
-    "alexnet": [("alexnet-owt-7be5be79.pth", "7be5be791159472b1fbf3c69796f7cb30dca7ad8466c2df70058c37116cdee02")],
-    "vgg16": [("vgg16-397923af.pth", "397923af8e79cdbb6a7127f12361acd7a2f83e06b05044ddf496e83de57a5bf0")],
-}
-"""torchvision's own files with their SHA-256, which earlier versions stored instead of the layers that are used."""
 
 
 class MissingWeights(FileNotFoundError):
@@ -137,19 +132,19 @@ def hash_weights(name: str) -> str:
 
 
 def accepted_hashes(name: str) -> set[str]:
-    """Return the SHA-256 of every accepted file for these weights: current, alternative and legacy."""
+    """Return the SHA-256 of every accepted file for these weights."""
     return {sha256 for _, sha256 in _accepted_files(name) if sha256}
 
 
 def _accepted_files(name: str) -> list[tuple[Path, str | None]]:
-    """Return the possible paths of these weights with their SHA-256, the current one first."""
+    """Return the possible paths of these weights with their SHA-256, the preferred one first."""
     weight = WEIGHTS[name]
     files = [(option.file, option.sha256) for option in (weight, weight.instead) if option]
-    return [(weights_folder() / file, sha256) for file, sha256 in (*files, *_COMPLETE_NETWORKS.get(name, ()))]
+    return [(weights_folder() / file, sha256) for file, sha256 in (*files, *legacy.COMPLETE_NETWORKS.get(name, ()))]
 
 
 def _find_weight_file(name: str) -> tuple[Path, str | None]:
-    """Return the path of weights, possibly under an earlier name, and the expected sha256."""
+    """Return the path of the first accepted file that exists, and the expected sha256."""
     accepted = _accepted_files(name)
     return next((option for option in accepted if option[0].is_file()), accepted[0])
 

@@ -6,7 +6,6 @@ Models are loaded through `oasis.heads.models`, so they may also be video genera
 
 import functools
 import hashlib
-import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -15,6 +14,7 @@ import pandas as pd
 import torch
 
 import oasis
+from oasis.core.progress import logger
 from oasis.core.runs import dist
 from oasis.core.runs.gradients import NoGradient
 from oasis.core.runs.store import ClipPart, Store
@@ -100,7 +100,7 @@ class HeadAblation:
             return with_importance(heads, self.subject, named_clips, patterns)
         except (NoGradient, RuntimeError, MemoryError) as error:  # such as an operator without a derivative
             reason = one_line(error, 200)
-            warnings.warn(f"head importance from a backward pass was skipped: {reason}", stacklevel=2)
+            logger.info(f"head importance from a backward pass was skipped: {reason}")
             return heads
 
     def execute(

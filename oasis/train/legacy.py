@@ -6,13 +6,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from oasis.core.files.records import Field, parse_file
 from oasis.core.runs.store import SETTINGS_FILE
 from oasis.model.configs import OasisConfig
 from oasis.train import state
 from oasis.train.shards import Shards
-from oasis.train.stages import SUPERSEDED, Preset, read_presets, sizes_of
+from oasis.train.stages import Preset, read_presets, sizes_of
 
-PRESETS = read_presets(SUPERSEDED)
+PRESETS = read_presets(parse_file(Path(__file__).with_suffix(".yaml"), Field.mapping))
 """The presets of the first plan."""
 _PLAN = 2
 """Marks a run.json that has the current form of its preset."""

@@ -96,37 +96,6 @@ tiny-gpu:
   routed:
     - {<<: *large, name: routed, steps: 80, learning_rate: 0.0003, warmup: 10}
 
-# Presets as earlier versions had them: runs that those began, and shards that they cut, go on with these.
-earlier:
-  wan-1.3b: &earlier
-    config: wan-1.3b
-    family: second-order
-    schedule: progressive
-    bf16: true
-    checkpointing: true
-    stages:
-      - &square {name: latent, trains: transformer, steps: 20000, learning_rate: 0.00005, sizes: [{batch: 8, frames: 17, height: 512, width: 512}], losses: {latent: 1.0}, warmup: 500, accumulate: 4}
-      - &finer
-        <<: *square
-        name: pixel
-        steps: 10000
-        learning_rate: 0.00002
-        sizes: &middle [{batch: 8, frames: 9, height: 256, width: 256}]
-        losses: {latent: 1.0, pixel: 1.0, perceptual: 0.1, frames: 0.25}
-    routed:
-      - {<<: *square, steps: 10000}
-      - {<<: *finer, steps: 5000}
-  wan-1.3b-fast:
-    <<: *earlier
-    config: wan-1.3b-fast
-    stages:
-      - &decoder {name: decoder, trains: decoder, steps: 50000, learning_rate: 0.0005, sizes: *middle, losses: *pixels, warmup: 500, accumulate: 1}
-      - *square
-      - {<<: *finer, trains: all}
-    routed:
-      - {<<: *square, steps: 10000}
-      - {<<: *finer, trains: all, steps: 5000}
-
 # The full size. Heads are routed first, so the routed stages are the whole plan.
 # The three sizes are 6x30x30, 6x30x50 and 3x20x20 tokens, which the sliding window's 5x5 tiles and 3x5x5 cells divide.
 wan-1.3b: &wan
@@ -164,7 +133,7 @@ wan-1.3b-fast:
   <<: *wan
   config: wan-1.3b-fast
   stages:
-    - {<<: *decoder, sizes: *near}
+    - &decoder {name: decoder, trains: decoder, steps: 50000, learning_rate: 0.0005, sizes: *near, losses: *pixels, warmup: 500, accumulate: 1}
     - *latent
     - *wide
     - &together {<<: *sharp, trains: all, accumulate: 2}
@@ -183,11 +152,14 @@ fast-decoder:
 
 # The full-size network with two of its thirty layers, for trying the path of the full size on small machines.
 wan-cut:
-  <<: *earlier
   config: wan-cut
+  family: second-order
+  schedule: progressive
+  bf16: true
+  checkpointing: true
   stages: &cut
-    - {<<: *square, steps: 4, sizes: &tiles [{batch: 2, frames: 5, height: 64, width: 64}], warmup: 1, accumulate: 2}
-    - {<<: *finer, steps: 2, sizes: *tiles, warmup: 1, accumulate: 2}
+    - {name: latent, trains: transformer, steps: 4, learning_rate: 0.00005, sizes: &tiles [{batch: 2, frames: 5, height: 64, width: 64}], losses: {latent: 1.0}, warmup: 1, accumulate: 2}
+    - {name: pixel, trains: transformer, steps: 2, learning_rate: 0.00002, sizes: *tiles, losses: {latent: 1.0, pixel: 1.0, perceptual: 0.1, frames: 0.25}, warmup: 1, accumulate: 2}
   routed: *cut
 
 # The plan of the full size for a Wan in small (`oasis pretrain`), in a minute of one core.

@@ -207,11 +207,9 @@ SCHEDULES = {
 
 
 def read_presets(fields: Mapping[str, Field]) -> dict[str, Preset]:
-    """Return the presets of a part of presets.yaml."""
+    """Return the presets among the entries of a file."""
     optional = ("rule", "features", "crops", "trial")
     return {name: preset.as_dataclass(Preset, optional=optional) for name, preset in fields.items()}
 
 
-SUPERSEDED = _FILE.pop("earlier").mapping()
-"""The part of presets.yaml that only `legacy` reads."""
 PRESETS = read_presets(_FILE)

@@ -30,7 +30,6 @@ def write_other(weights: Path, to: Path) -> str:
     return files.sha256(to)
 
 
-@pytest.mark.filterwarnings("ignore:.*this pipeline uses transformer")
 def test_of_two_transformers_the_one_that_runs_at_the_timestep_is_measured(wan: Path) -> None:
     first = files.sha256(wan / "transformer" / WEIGHTS)
     copytree(wan / "transformer", wan / "transformer_2")
@@ -44,7 +43,6 @@ def test_of_two_transformers_the_one_that_runs_at_the_timestep_is_measured(wan: 
         assert same.transformer is model.transformer and other.weights_sha256 == first
 
 
-@pytest.mark.filterwarnings("ignore:.*this pipeline uses transformer")
 def test_the_other_transformer_is_loaded_onto_the_same_gpu(wan: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     model = load(wan)
     (wan / "model_index.json").write_text(json.dumps({"_class_name": "WanPipeline", "boundary_ratio": 0.875}))

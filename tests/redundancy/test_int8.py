@@ -8,12 +8,10 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.networks.reduced import dynamic_int8
+from oasis.networks.reduced import legacy_int8
 from oasis.profiling.flops import count_flops
 
-needs_kernel = pytest.mark.skipif(
-    not dynamic_int8.has_kernel(), reason="this torch has no int8 convolution for the CPU"
-)
+needs_kernel = pytest.mark.skipif(not legacy_int8.has_kernel(), reason="this torch has no int8 convolution for the CPU")
 INPUTS = {
     "signed": lambda x: x,
     "positive": lambda x: x.abs() + 3,
@@ -29,7 +27,7 @@ def converted(*, contiguous=False, **options):
     torch.manual_seed(0)
     plain = nn.Conv2d(19, 9, **{"kernel_size": 3} | options).requires_grad_(False)
     layer = copy.deepcopy(plain)
-    dynamic_int8.convert(layer, contiguous=contiguous)
+    legacy_int8.convert(layer, contiguous=contiguous)
     return plain, layer, torch.randn(2, 19, 14, 11)
 
 
@@ -59,7 +57,7 @@ def test_the_kernel_agrees_with_rounding_by_hand(kind, options):
 @pytest.mark.slow
 @pytest.mark.parametrize("has_kernel", [pytest.param(True, marks=needs_kernel), False])
 def test_it_saves_compiles_counts_and_follows_its_weights(has_kernel, monkeypatch):
-    monkeypatch.setattr(dynamic_int8, "has_kernel", lambda: has_kernel)
+    monkeypatch.setattr(legacy_int8, "has_kernel", lambda: has_kernel)
     plain, layer, x = converted(contiguous=True)
     output, buffer = layer(x), io.BytesIO()
     torch.save(layer, buffer)
@@ -85,7 +83,7 @@ def test_zeros_stay_finite_in_float16():
 @needs_kernel
 def test_an_untried_layout_is_not_used_for_batches():
     layer, _, x = converted()
-    dynamic_int8.convert(layer, contiguous=False, contiguous_batches=True)
+    legacy_int8.convert(layer, contiguous=False, contiguous_batches=True)
     assert layer(x).is_contiguous() and not layer(x[:1]).is_contiguous()
 
 

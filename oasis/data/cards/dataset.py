@@ -186,7 +186,7 @@ def read_card(path: Path) -> DatasetCard:
 
 
 def _parse_card(file: Field) -> DatasetCard:
-    optional = ("recipes", "input_shifts", "downloads", "fingerprints", "look_alikes")  # older cards lack them
+    optional = ("recipes", "input_shifts", "downloads", "fingerprints", "look_alikes")
     card, file_fields = file.as_dataclass(DatasetCard, optional), file.mapping()
     card_fields = [item.name for item in fields(DatasetCard) if item.name not in ("name", "uncertain")]
     for item in file_fields["uncertain"].items():

@@ -3,7 +3,6 @@
 A page is one file, because JupyterLab's viewer and notebook cells cannot load the files beside it.
 """
 
-import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -112,10 +111,7 @@ def _tables_of_slider(choices: Choices, initial: RoutingTable) -> list[RoutingTa
 
 def _routing(table: RoutingTable, needs: Needs, describe: Describe | None) -> dict[str, Any]:
     """Return a `Routing` of templates/types.d.ts. The initial one needs no `describe`, and is routing.json."""
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "routing.json")
-        table.save(path)
-        text = path.read_text(encoding="utf-8")
+    text = table.to_text()
     chosen, rule = needs.choices.indices_of(table), table.rule.get("name")
     file_name = "routing.json"
     if describe:

@@ -16,6 +16,7 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
 from oasis.core.files import records, tables
 from oasis.errors import UserError
+from oasis.heads.profile import legacy
 from oasis.routing import RoutingTable, identity_of
 from oasis.routing.heads import read_heads
 from oasis.routing.layers import has_names, parts_of
@@ -122,8 +123,7 @@ def _read_attention_maps(path: Path) -> AttentionMaps:
         raise UserError(f"{path}: shapes do not fit each other: {shapes}. {_RERUN}")
     if not ((maps["query"] >= 0) & (maps["query"] < maps["attention"].shape[1:])).all():
         raise UserError(f"{path}: query {maps['query'].tolist()} lies outside {maps['attention'].shape[1:]}. {_RERUN}")
-    is_mislabelled = (maps["labels"] == "most global") & list(map(prefers_one_frame, maps["attention"]))
-    return maps | {"labels": np.where(is_mislabelled, "least local", maps["labels"])}  # as earlier versions chose it
+    return maps | {"labels": legacy.corrected_labels(maps["labels"], list(map(prefers_one_frame, maps["attention"])))}
 
 
 def prefers_one_frame(attention: NDArray[Any]) -> bool:

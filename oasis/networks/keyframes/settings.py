@@ -13,16 +13,13 @@ class KeyFrameSettings:
         denoising: How much of a mismatch the network would remove, as a multiple of what it removed from a key frame.
         sharpening: The share of the sharpness that is restored of what blending takes.
         regions: Whether the network takes crops, so that a part of a transferred frame can be computed.
-        adaptive: Whether the transfer fits itself to the video's key frames, and fences get the network. Folders
-            without it keep their output.
+        adaptive: Whether the transfer fits itself to the video's key frames, and fences get the network.
         local: Whether each cell is also judged by its own content, and the transfer hides the borders of its blocks.
-            Folders without it keep their output.
         local_gain: Whether a cell's limit follows the detail that the network adds in that cell, and not in the whole
-            frame. It needs `local`. Folders without it keep their output.
+            frame. It needs `local`.
         overhead: The time to match and transfer a frame, as a share of the network's time for a frame. With `local`, a
             frame is transferred only if that is estimated to save time.
-        backs_off: Whether the search for such frames pauses after it has lost time. It needs `local`. Folders without
-            it keep their output.
+        backs_off: Whether the search for such frames pauses after it has lost time. It needs `local`.
     """
 
     tolerance: float = 1.0

@@ -2,7 +2,6 @@
 
 import contextlib
 import re
-import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,6 +15,7 @@ from torch import Tensor
 from oasis.core import files
 from oasis.core.files import records
 from oasis.core.files.records import Field
+from oasis.core.progress import logger
 from oasis.errors import UserError, prefixed
 from oasis.model import tensors
 from oasis.model.text_encoder import errors_only, load_text_encoder
@@ -147,7 +147,7 @@ def find_transformer_folder(folder: Path, timestep: float) -> Path:
         return folder / "transformer"
     schedule = read_config(folder / SCHEDULE) if (folder / SCHEDULE).is_file() else {}
     name = "transformer_2" if timestep < boundary_ratio * schedule.get("num_train_timesteps", 1000) else "transformer"
-    warnings.warn(f"{folder}: this pipeline uses {name} at timestep {timestep:g}, so {name} is measured", stacklevel=2)
+    logger.info(f"{folder}: this pipeline uses {name} at timestep {timestep:g}, so {name} is measured")
     return folder / name
 
 

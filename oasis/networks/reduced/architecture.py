@@ -1,6 +1,5 @@
 """The architecture of the original in a reduced folder, which needs nothing outside itself but installed packages."""
 
-import os
 import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -50,53 +49,54 @@ def save_architecture(folder: Path, original: LoadedModel) -> dict[str, Any]:
     return {"original": spec.to_json()}
 
 
+def original_spec(recipe: Mapping[str, Any]) -> ModelSpec:
+    """Return the original that a recipe names, without its weights."""
+    return replace(ModelSpec.from_json(recipe["original"]), weights=None, weights_key=None)
+
+
 def load_architecture(folder: Path, recipe: Mapping[str, Any], load: Loader) -> nn.Module:
     """Return the original model; its weights are about to be replaced, so they need not be installed.
 
     Raises:
         UserError: If the recipe names anything but an architecture, or if its code is missing or has changed.
     """
-    spec = replace(ModelSpec.from_json(recipe["original"]), weights=None, weights_key=None)
-    is_legacy = recipe["format"] == 1
+    spec = original_spec(recipe)
     if spec.source == ARCHITECTURE:
         return load(ModelSpec(str(folder / ARCHITECTURE))).model
     if spec.source in networks.NAMES:
         return networks.build(spec.source).eval().requires_grad_(False)
-    if split_reference(spec.source) and not (is_legacy and os.path.exists(spec.source)):
+    if split_reference(spec.source):
         if spec.redirect_cuda is None and recipe.get("runtime", {}).get("device") == "cuda":
             spec = replace(spec, redirect_cuda=True)  # its code may never have run elsewhere
         try:
-            return load_code(folder, spec, None if is_legacy else recipe["code"])
+            return load_code(folder, spec, recipe["code"])
         except UserError:
             raise
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise UserError(f"{folder} has no valid recipe ({error!r}); run `oasis redundancy` again") from error
     if spec.source in MODELS:
         return load(spec).model
-    spec = replace(spec, source=_locate(folder, spec.source, is_legacy=is_legacy))
-    return _load_copy(spec, load, is_routed=bool(recipe.get("routed")))
+    name = spec.source.removeprefix(DIFFUSERS_PREFIX)
+    if name not in _COPIES.values():
+        raise UserError(
+            f"the recipe in {folder} names {spec.source!r}, which is not in it; run `oasis redundancy` again"
+        )
+    return load_from_path(folder, spec, folder / name, load, is_routed=bool(recipe.get("routed")))
 
 
-def _load_copy(spec: ModelSpec, load: Loader, *, is_routed: bool) -> nn.Module:
-    if kind_of(spec.source) == "oasis":  # earlier versions reduced it dense, even if it was trained with a routing
-        table = RoutingTable.load(Path(spec.source, "routing.json")) if is_routed else None
-        return load_model(spec.source, table).model
-    model = load(spec).model
-    remove_graphs(model)  # the original may be a reduced model itself
-    return model
-
-
-def _locate(folder: Path, source: str, *, is_legacy: bool) -> str:
-    """Return the source of an original that is a folder or a file. Format 1 refers to it by its absolute path."""
-    name = source.removeprefix(DIFFUSERS_PREFIX)
-    if not is_legacy and name not in _COPIES.values():
-        raise UserError(f"the recipe in {folder} names {source!r}, which is not in it; run `oasis redundancy` again")
-    path = (Path(name) if is_legacy else folder / name).resolve()
+def load_from_path(folder: Path, spec: ModelSpec, path: Path, load: Loader, *, is_routed: bool = False) -> nn.Module:
+    """Return an original that is a folder or a file. An OASIS model is dense, unless it `is_routed`."""
+    path = path.resolve()
     if path == folder.resolve():
         raise UserError(f"{folder} names itself as the original; run `oasis redundancy` again")
     if not (path.is_file() or path.is_dir()):  # the loader could take any other name for file.py:Name
         raise UserError(f"{folder} needs the original model {path}, which is missing")
-    return source.removesuffix(name) + str(path)
+    source = f"{DIFFUSERS_PREFIX}{path}" if spec.source.startswith(DIFFUSERS_PREFIX) else str(path)
+    if kind_of(source) == "oasis":
+        return load_model(source, RoutingTable.load(path / "routing.json") if is_routed else None).model
+    model = load(replace(spec, source=source)).model
+    remove_graphs(model)  # the original may be a reduced model itself
+    return model
 
 
 def _copy_original(source: Path, target: Path, *, with_folders: bool) -> None:

@@ -24,17 +24,21 @@ from oasis.networks.deploy.parts import Part
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.keyframes.settings import KeyFrameSettings
 from oasis.networks.loaded import LoadedModel
-from oasis.networks.reduced import dynamic_int8
-from oasis.networks.reduced.architecture import Loader, load_architecture, save_architecture, save_weights
+from oasis.networks.reduced import legacy, legacy_int8
+from oasis.networks.reduced.architecture import (
+    Loader,
+    load_architecture,
+    original_spec,
+    save_architecture,
+    save_weights,
+)
 from oasis.networks.reduced.folding import apply_folds
 from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.reduced.steps import HALF_TYPES, STORED_AXES, Step, apply_stored_steps, has_kernels
+from oasis.networks.reduced.stored_code import permitted_code
 from oasis.networks.reduced.wrappers import Wrapped
 
 FORMAT = 7
-"""Format 1 had no `folds` and no `runtime`, and its int8 was dynamic. Format 2 had no `key_frames`; those of
-format 3 were not `adaptive`, those of format 4 not `local`, and those of format 5 had no `local_gain` or `overhead`.
-Those of format 6 did not back off."""
 RECIPE, WEIGHTS_FILE = "reduced.json", "model.safetensors"
 _MISFITS = (AttributeError, IndexError, KeyError, TypeError, RuntimeError, SafetensorError)
 
@@ -100,6 +104,15 @@ def add_key_frames(folder: Path, settings: KeyFrameSettings) -> None:
     files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
 
 
+def ask_for_consent(folder: Path) -> None:
+    """Ask whether the user's code in a folder may run, before a process without a terminal loads it."""
+    recipe = _read_recipe(folder)
+    if recipe["format"] == legacy.FORMAT:
+        legacy.permitted_code(folder, original_spec(recipe))
+    else:
+        permitted_code(folder, original_spec(recipe), recipe["code"])
+
+
 def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
     """Load a reduced model, with a warning if it is slower on this device than where it was made.
 
@@ -113,7 +126,8 @@ def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
     steps = [Step(**step) for step in recipe["steps"]]
     if not (folder / WEIGHTS_FILE).is_file():
         raise UserError(f"{folder / WEIGHTS_FILE} is missing; copy the whole folder, or run `oasis redundancy` again")
-    architecture = use_key_frames(load_architecture(folder, recipe, load), None)  # it may be a reduced model itself
+    load_original = legacy.load_architecture if recipe["format"] == legacy.FORMAT else load_architecture
+    architecture = use_key_frames(load_original(folder, recipe, load), None)  # it may be a reduced model itself
     try:
         apply_folds(architecture, recipe.get("folds", {}))
         model: Any = apply_stored_steps(architecture, steps)
@@ -193,7 +207,7 @@ def _slowdown(steps: Sequence[Step], device: str) -> str | None:
         dtype = settings["dtype"]
         if dtype in HALF_TYPES and not has_kernels(dtype, device):
             return f"computes in {dtype}, for which this {device.upper()} has no kernels, so it is probably slow"
-        if dtype == "int8" and not settings.get("static") and not (device == "cpu" and dynamic_int8.has_kernel()):
+        if dtype == "int8" and not settings.get("static") and not (device == "cpu" and legacy_int8.has_kernel()):
             return f"uses int8 convolutions, which are only simulated on {device} here and save no time"
     return None
 

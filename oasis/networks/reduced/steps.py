@@ -11,7 +11,7 @@ from oasis.attention.patterns import parse_pattern
 from oasis.networks.base import PublishedNetwork, Recurrent
 from oasis.networks.inference import root_of
 from oasis.networks.loading.custom import CustomNetwork
-from oasis.networks.reduced import dynamic_int8, layers
+from oasis.networks.reduced import layers, legacy_int8
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, Description, make_stand_ins, outermost, replace_modules
 from oasis.networks.reduced.wrappers import Autocast, Wrapped
 
@@ -62,7 +62,7 @@ def set_precision(model: nn.Module, step: Step) -> nn.Module:
     dtype = step.settings["dtype"]
     if dtype == "int8":
         if not is_static_int8(step):
-            dynamic_int8.convert_layers(root_of(model), step.units, step.settings)
+            legacy_int8.convert_layers(root_of(model), step.units, step.settings)
     elif dtype not in HALF_TYPES:
         raise KeyError(dtype)
     elif step.settings["simulated"]:

@@ -43,7 +43,7 @@ def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mod
     The user has named this code, and so is not asked when the folder is loaded.
     """
     spec, entry = _copy_code(folder, original, spec)
-    consent.remember(_hash_of_code(spec, entry))
+    consent.remember(hash_of_code(spec, entry))
     return spec, entry
 
 
@@ -78,43 +78,48 @@ def _copy_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mo
     return replace(spec, source=source), entry | {"files": copies}
 
 
-def require_consent(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> str:
-    """Check the code that a recipe names, and ask for consent unless it was given. Return a phrase for that code."""
-    module, expression = _checked_reference(folder, spec, entry)
-    origin = f" from {str(folder / CODE)!r}" if _has_copy(entry) and (folder / CODE).is_dir() else ""
-    what = f"{module!r}{origin} for the architecture {expression!r}"
-    consent.require(
-        _hash_of_code(spec, entry or {"files": _legacy_hashes(folder, module)}),
-        f"{folder} imports {what}. That code runs with your rights, and may come from someone else.",
+def permitted_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any]) -> UserCode:
+    """Check the code that a recipe names, ask for consent unless it was given, and return that code."""
+    root = None if "external" in entry else (folder / CODE).resolve()
+    reference = _checked_reference(folder, spec, entry)
+    code = UserCode(*reference, root=root, deferred=entry.get("deferred", ()), is_restricted=True)
+    require_consent(folder, code, hash_of_code(spec, entry))
+    _checked_reference(folder, spec, entry)  # the files may have changed during the question
+    return code
+
+
+def require_consent(folder: Path, code: UserCode, digest: str) -> None:
+    """Ask whether the code with this hash may run, unless the user has agreed before."""
+    question = (
+        f"{folder} imports {_describe(folder, code)}. That code runs with your rights, and may come from someone else."
     )
-    return what
+    consent.require(digest, question)
 
 
-def _has_copy(entry: Mapping[str, Any] | None) -> bool:
-    return entry is not None and "external" not in entry
+def _describe(folder: Path, code: UserCode) -> str:
+    origin = f" from {str(folder / CODE)!r}" if code.root and code.root.is_dir() else ""
+    return f"{code.location!r}{origin} for the architecture {code.expression!r}"
 
 
-def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> nn.Module:
-    """Build the architecture that a recipe names; `entry` is None for format 1, which had no copy and no hashes."""
-    what = require_consent(folder, spec, entry)
-    module, expression = _checked_reference(folder, spec, entry)
-    root = (folder / CODE).resolve() if _has_copy(entry) else None
-    logger.info(f"{folder}: importing {what}")
-    deferred = (entry or {}).get("deferred", ())
-    source = UserCode(module, expression, root=root, deferred=deferred, is_restricted=entry is not None)
-    try:
-        model = load_user_code(replace(spec, source=f"{module}:{expression}"), source).model
-    except UserError as error:
-        raise UserError(f"{folder}: {error}") from error
-    _warn_of_changes(folder, model, (entry or {}).get("installed", {}))
+def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any]) -> nn.Module:
+    """Build the architecture that a recipe names."""
+    model = run_code(folder, spec, permitted_code(folder, spec, entry))
+    _warn_of_changes(folder, model, entry.get("installed", {}))
     return model
 
 
-def _checked_reference(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> tuple[str, str]:
+def run_code(folder: Path, spec: ModelSpec, code: UserCode) -> nn.Module:
+    """Build an architecture from code to which the user has consented."""
+    logger.info(f"{folder}: importing {_describe(folder, code)}")
+    try:
+        return load_user_code(replace(spec, source=f"{code.location}:{code.expression}"), code).model
+    except UserError as error:
+        raise UserError(f"{folder}: {error}") from error
+
+
+def _checked_reference(folder: Path, spec: ModelSpec, entry: Mapping[str, Any]) -> tuple[str, str]:
     """Return the module and the expression of a recipe, or raise UserError if its code is not what it records."""
     module, expression = user_code.split_reference(spec.source) or ("", "")
-    if entry is None:
-        return _legacy_file(folder, module), expression
     if "external" in entry:
         _check_hashes(folder, {Path(path): digest for path, digest in entry["external"].items()})
         if module.endswith(".py") and os.path.realpath(module) not in map(os.path.realpath, entry["external"]):
@@ -125,19 +130,13 @@ def _checked_reference(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] |
     return module, _with_absolute_arguments(expression, root)
 
 
-def _hash_of_code(spec: ModelSpec, entry: Mapping[str, Any]) -> str:
+def hash_of_code(spec: ModelSpec, entry: Mapping[str, Any]) -> str:
     """Return a hash of all that decides which code a recipe runs."""
     code = {name: entry.get(name) for name in ("files", "external", "deferred")}
     return files.sha256_of_text(json.dumps([spec.source, code], sort_keys=True))[:32]
 
 
-def _legacy_hashes(folder: Path, module: str) -> list[str]:
-    """Return the hashes of the file that a recipe of format 1 imports, and of those in its folder that this could."""
-    paths = [Path(module)] if module.endswith(".py") else []
-    return sorted({files.sha256(path) for path in (*paths, *_importable_files(folder)) if path.is_file()})
-
-
-def _importable_files(root: Path) -> list[Path]:
+def importable_files(root: Path) -> list[Path]:
     """Return what Python could import from a folder: source, bytecode, extensions, and links to other folders."""
     return [path for path in root.rglob("*") if path.suffix in _IMPORTABLE or (path.is_symlink() and path.is_dir())]
 
@@ -227,7 +226,7 @@ def _check_copy(folder: Path, root: Path, module: str, hashes: Mapping[str, str]
     expected = {(root / name).resolve(): digest for name, digest in hashes.items()}
     if module.endswith(".py") or not all(path.is_relative_to(folder.resolve()) for path in expected):
         raise UserError(f"the recipe in {folder} names code outside that folder; run `oasis redundancy` again")
-    if added := sorted(set(_importable_files(root)) - expected.keys()):
+    if added := sorted(set(importable_files(root)) - expected.keys()):
         raise UserError(f"{added[0]} was added after {folder} was made; remove it")
     _check_hashes(folder, expected)
 
@@ -238,18 +237,3 @@ def _check_hashes(folder: Path, expected: Mapping[Path, str]) -> None:
             raise UserError(f"{folder} needs {path}, which is missing; {_REMEDY}")
         if files.sha256(path) != digest:
             raise UserError(f"{path} has changed since {folder} was made; {_REMEDY}")
-
-
-def _legacy_file(folder: Path, module: str) -> str:
-    """Return the file to import for format 1: the original, unless the folder has a copy that differs from it."""
-    if not module.endswith(".py"):
-        return module
-    original, copy = Path(module), folder / Path(module).name
-    if not original.is_file() and not copy.is_file():
-        raise UserError(f"{folder} needs the source file {module}, which is missing; put a copy at {copy}")
-    if not original.is_file():
-        return str(copy)
-    if copy.is_file() and copy.read_bytes() != original.read_bytes():
-        warnings.warn(f"{module} differs from its copy in {folder}; the copy is used", stacklevel=2)
-        return str(copy)
-    return module

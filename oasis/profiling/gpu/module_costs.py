@@ -9,7 +9,7 @@ from oasis.profiling.gpu.estimate import GpuCount, Scope, estimate_run
 from oasis.profiling.gpu.other_gpus import check_has_seen
 from oasis.profiling.gpu.verdict import Forecast, with_estimates
 from oasis.profiling.table import CostTable
-from oasis.profiling.trace import counts, scaling
+from oasis.profiling.trace import counts, legacy_counts
 from oasis.profiling.trace.counts import Count, FlopCount
 from oasis.profiling.trace.model import SCALED, SUMMED, Metadata, Trace
 from oasis.profiling.trace.records import EXPORT, GPU
@@ -46,7 +46,7 @@ def _count_scope(scope: Scope) -> FlopCount:
 
 def _combined(trace: Trace, of_runs: Sequence[Count]) -> Count:
     weighted = [(recording.weight, count) for recording, count in zip(trace.recordings, of_runs, strict=True)]
-    count = counts.repeated(weighted) if trace.metadata.combination == SUMMED else counts.extrapolated(weighted)
+    count = counts.repeated(weighted) if trace.metadata.combination == SUMMED else legacy_counts.extrapolated(weighted)
     if sizes := dict(trace.metadata.parameters):
         return replace(count, parameters=sizes[""], stored_parameters=sizes[""], parameters_by_module=sizes)
     return count
@@ -56,7 +56,7 @@ def count_trace(trace: Trace) -> FlopCount:
     """Return the parameters, FLOPs, bytes and memory of a module."""
     count = _combined(trace, [_count_scope(scope_of(trace.metadata, run)) for run in trace.runs])
     if trace.metadata.combination == SCALED:
-        return scaling.scale([(recording.weight, recording.run) for recording in trace.recordings], count)
+        return legacy_counts.scale([(recording.weight, recording.run) for recording in trace.recordings], count)
     return count
 
 

@@ -22,7 +22,7 @@ def check_same_work(title: str, trace: Trace, gpus: Sequence[Gpu], record: Calla
 
 
 def check_has_seen(trace: Trace, gpus: Sequence[Gpu]) -> None:
-    """Raise UserError if a trace may not hold for some GPUs. Older traces get a warning instead."""
+    """Raise UserError if a checked trace may not hold for some GPUs."""
     seen = {gpu.title for gpu in trace.metadata.gpus}
     unseen = [gpu.title for gpu in gpus if gpu.title not in seen]
     if unseen and trace.metadata.is_checked and (lines := trace.assumed_at(ASKED_ABOUT_GPU)):

@@ -9,7 +9,7 @@ from oasis.core.files import tables
 from oasis.core.runs.formatting import list_names
 from oasis.profiling import kinds
 from oasis.profiling.data_sheet import Gpu
-from oasis.profiling.gpu import estimate
+from oasis.profiling.gpu import estimate, legacy
 from oasis.profiling.gpu.accuracy import COVERAGE, NETWORKS, VIDEO_MODELS, accuracy_of
 from oasis.profiling.gpu.estimate import LOADING, REST, GpuCount, Scope
 from oasis.profiling.gpu.support import AMPERE, MAX_INDEX
@@ -311,7 +311,7 @@ def warnings_on(forecasts: Sequence[Forecast], peaks: Sequence[int] = ()) -> Ite
         for kind, sentence in _ASSUMPTIONS.items():
             if lines := trace.assumed_at(kind):
                 yield sentence.format(_some(lines))
-        yield from _warnings_on_older_traces(trace, forecasts)
+        yield from legacy.unchecked_assumptions(trace, [forecast.gpu for forecast in forecasts], _some)
     if old := [x.gpu.title for x in forecasts if x.gpu.capability < AMPERE and x.count.precision == "bfloat16"]:
         yield (
             f"Warning: the {' and the '.join(old)} can only emulate bfloat16, at the rate of float32 and without cuDNN "
@@ -348,21 +348,6 @@ def _warnings_on_refusals(forecasts: Sequence[Forecast]) -> Iterator[str]:
             refusing[reason].append(forecast.gpu.title)
     for reason, titles in refusing.items():
         yield f"Warning: it fails on the {' and the '.join(titles)}: {reason}."
-
-
-def _warnings_on_older_traces(trace: Trace, forecasts: Sequence[Forecast]) -> Iterator[str]:
-    """Yield what a new recording would check."""
-    if trace.metadata.is_checked:
-        return
-    if lines := trace.assumed_at(records.ZERO_NUMBER):
-        yield f"This older trace assumes that the values read at {_some(lines)} decide nothing; record it again."
-    lines = trace.assumed_at(records.ASKED_ABOUT_GPU)
-    seen = trace.metadata.gpus[:1]
-    if lines and seen and any(forecast.gpu.title != seen[0].title for forecast in forecasts):
-        yield (
-            f"Warning: the code asked about its GPU at {_some(lines)}, and saw the {seen[0].title}. It may work "
-            "differently on another; record it again, and name that one in --gpu."
-        )
 
 
 def _details(forecast: Forecast, prefix: str) -> Iterator[str]:

@@ -18,7 +18,7 @@ from oasis.profiling.idle.peak import NO_PEAK, Peak, PeakReader, PeakRow
 from oasis.profiling.idle.remedies import ACTIVATIONS, Remedy, find_host_remedies, find_remedies
 from oasis.profiling.idle.spans import Span, Usages
 from oasis.profiling.idle.stages import Stages
-from oasis.profiling.trace import records
+from oasis.profiling.trace import legacy, records
 from oasis.profiling.trace.model import SUMMED, Trace
 from oasis.profiling.trace.records import GPU, Line
 
@@ -154,7 +154,7 @@ def find_idle_memory(trace: Trace, scopes: Sequence[Scope], other_bytes: int = 0
     scope, in_use = max(((scope, _in_use(scope, gpu)) for scope in on_gpu or scopes), key=lambda pair: _peak(pair[1]))
     in_use += other_bytes
     stages = Stages(scope, metadata.prefix)
-    has_unseen_threads = bool(trace.assumed_at(records.OTHER_THREAD) or trace.assumed_at(records.STARTED_THREAD))
+    has_unseen_threads = legacy.has_unseen_threads(trace.runs)
     usages = Usages(scope, stages)
     spans = [] if has_unseen_threads else _useful(usages.spans(), in_use)
     idle = {kind: _bytes_by_step((span for span in spans if span.kind == kind), len(in_use)) for kind in kinds.KINDS}
@@ -351,7 +351,7 @@ def _warnings(trace: Trace, usages: Usages, in_use: np.ndarray, *, has_unseen_th
     for line in trace.assumed_at(records.INCOMPLETE_SEARCH)[:1]:
         yield f"At {line}, the variables hold too many objects to search them all, so some holders may be missing."
     if has_unseen_threads:
-        yield "This older trace lacks what the module's threads read, so nothing is called idle; record it again."
+        yield legacy.UNSEEN_THREADS
     if run.opaque_steps:
         last = run.opaque_steps[-1]
         kernel = (

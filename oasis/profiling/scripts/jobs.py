@@ -22,7 +22,7 @@ from oasis.profiling.scripts.part_names import PartChoice
 from oasis.profiling.trace import records
 from oasis.profiling.trace.file import decode
 from oasis.profiling.trace.model import Metadata, Recording, Trace
-from oasis.routing import Part, Pattern, RoutingTable
+from oasis.routing import Part, Pattern, RoutingTable, legacy
 
 Entry = dict[str, Any]
 NOT_STARTED = (
@@ -122,17 +122,19 @@ class Job:
 
 
 def _routing_input(table: RoutingTable) -> list[Entry]:
-    """Describe each part of a routing for `inside.routing`. Earlier versions numbered some layers of one part."""
+    """Describe each part of a routing for `inside.routing`."""
+    numbers = legacy.numbers_of_layers(table)
 
     def entry_of(part: Part, layers: Mapping[Any, Sequence[Pattern]]) -> Entry:
         names = [(layer, [pattern.name for pattern in patterns]) for layer, patterns in layers.items()]
-        flags = {"has_names": bool(table.parts), "is_partial": bool(table.parts) or "layers" in table.probe}
+        flags = {"has_names": bool(table.parts), "is_partial": bool(table.parts) or numbers is not None}
         return {**part._asdict(), "layers": names, **flags}
 
     if table.parts:
         return [entry_of(part, table.patterns_of(part)) for part in table.parts]
-    numbers = table.probe.get("layers", range(len(table.layers)))
-    by_number = {number: table.layer_patterns(index) for index, number in enumerate(numbers)}
+    by_number = {
+        number: table.layer_patterns(index) for index, number in enumerate(numbers or range(len(table.layers)))
+    }
     return [entry_of(Part("", table.model, table.weights_sha256, ()), by_number)]
 
 

@@ -58,9 +58,9 @@ class Rounds:
         """Return the model's time in each round."""
         return [times.modules for times in self.times[variant]]
 
-    def speed_ups(self, over: str = CONTROL) -> list[float]:
-        """Return how much faster the routed script was than another variant, in each round."""
-        return ratios_of(self.seconds(over), self.seconds(ROUTED))
+    def speed_ups(self) -> list[float]:
+        """Return how much faster the routed script was than the control, in each round."""
+        return ratios_of(self.seconds(CONTROL), self.seconds(ROUTED))
 
     def is_warm(self, variant: str) -> bool:
         """Return whether a variant's time is free of warm-up."""

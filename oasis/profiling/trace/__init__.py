@@ -3,8 +3,8 @@
 records   what `oasis.profiling.recording` writes, and the journal that takes it
 steps     the steps and storages of one process; `reading` makes them from its records
 model     a `Trace`: the runs of a module or a script, and their metadata
-file      saves and loads a trace; `legacy` adds the facts that the first version lacks
+file      saves and loads a trace, and has `legacy` upgrade it
 totals    what tells whether two runs do the same work
 dataflow  which steps lead to which; `multiply_adds` finds the convolutions that are written as products and sums
-counts    its parameters, FLOPs and bytes; `scaling` reads the traces that older versions made of small clips
+counts    its parameters, FLOPs and bytes
 """

@@ -12,7 +12,8 @@ from typing import Any, ClassVar, TypeVar
 from oasis.profiling import kinds
 from oasis.profiling.names import joined, lineage
 from oasis.profiling.table import CostRow, CostTable, with_attention
-from oasis.profiling.trace.records import EXPORT, OPAQUE, OTHER_THREAD
+from oasis.profiling.trace import legacy
+from oasis.profiling.trace.records import EXPORT, OPAQUE
 from oasis.profiling.trace.steps import Call, Run, Step, Weights
 
 MASK_RULES = {
@@ -224,9 +225,7 @@ def why_incomplete(missing: Iterable[str], runs: Sequence[Run] = ()) -> str:
         return f"there is no formula for {names}; add one with --formulas"
     if names := ", ".join(dict.fromkeys(kernel for run in runs for kernel in run.unknown_masks)):
         return f"the sparse mask of {names} depends on values; count them without --gpu"
-    if any(OTHER_THREAD in run.assumptions for run in runs):
-        return "this older trace lacks the modules that ran in other threads; record it again"
-    return ""
+    return legacy.why_incomplete(runs)
 
 
 def charged_modules(names: Iterable[str]) -> set[str]:
@@ -335,18 +334,12 @@ def notes_on(runs: Sequence[Run]) -> Iterator[str]:
 def repeated(counts: Sequence[tuple[float, Count]]) -> Count:
     """Return the count of passes that run one after the other, each some number of times."""
     largest = max(reversed([count for _, count in counts]), key=lambda count: count.peak_by_module.get("", 0))
-    summed = _weighted_sum(counts, largest.SUMMED)
+    summed = weighted_sum(counts, largest.SUMMED)
     return replace(largest, total=summed["by_module"].get("", 0), **summed)
 
 
-def extrapolated(counts: Sequence[tuple[float, Count]]) -> Count:
-    """Return the weighted sum of FLOPs, calls, bytes and memory, with the parameters of the last count."""
-    last = counts[-1][1]
-    summed = _weighted_sum(counts, (*last.SUMMED, *last.PEAKS))
-    return replace(last, total=summed["by_module"].get("", 0), **summed)
-
-
-def _weighted_sum(counts: Sequence[tuple[float, Count]], fields: Iterable[str]) -> dict[str, Any]:
+def weighted_sum(counts: Sequence[tuple[float, Count]], fields: Iterable[str]) -> dict[str, Any]:
+    """Return some fields of counts, each summed by key with the weights of the counts."""
     sums: dict[str, Any] = {}
     for name in fields:
         terms = [(int(weight) if weight % 1 == 0 else weight, getattr(count, name)) for weight, count in counts]

@@ -64,7 +64,7 @@ class Section(NamedTuple):
 
 
 _TYPES = {kind.__name__: kind for kind in (*typing.get_args(records.Record), Header, Metadata, Section)}
-_TYPES["Site"] = records.Caller  # its name in version 1
+_TYPES |= legacy.RENAMED_TYPES
 
 
 def is_trace_file(path: Path | str) -> bool:
@@ -216,8 +216,8 @@ def _parser_of(kind: Any) -> Callable[[Any], Any]:
     parsers = [_parser_of(field) for field in arguments or typing.get_type_hints(kind).values()]
 
     def parse_fields(values: Any) -> Any:
-        is_older = not arguments and len(values) < len(parsers)  # the fields that it lacks have defaults
-        fields = [parse(value) for parse, value in zip(parsers, values, strict=not is_older)]
+        is_short = not arguments and len(values) < len(parsers)  # the fields that it lacks have defaults
+        fields = [parse(value) for parse, value in zip(parsers, values, strict=not is_short)]
         return tuple(fields) if arguments else kind(*fields)
 
     return parse_fields

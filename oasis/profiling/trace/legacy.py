@@ -1,11 +1,16 @@
-"""Give the records of version 1 the facts that were not recorded then, as that version inferred them."""
+"""Give the records of version 1 the facts that were not recorded then, and say what older traces still lack."""
 
 import re
 from collections.abc import Sequence
 
 from oasis.profiling.trace import records
 from oasis.profiling.trace.records import NONE, Allocate, Execute, Free, Operator, Record
+from oasis.profiling.trace.steps import Run
 
+RENAMED_TYPES = {"Site": records.Caller}
+UNSEEN_THREADS = "This older trace lacks what the module's threads read, so nothing is called idle; record it again."
+_STARTED_THREAD = "started thread"
+"""The assumption that a module handed work to a thread, where nothing was recorded."""
 _IGNORES_FIRST_OPERAND = re.compile(r"new_\w+|\w+_like|copy|fill|zero|normal|uniform")
 _TRAITS_BY_NAME = {
     records.NONDETERMINISTIC: re.compile("rand|normal$|uniform|bernoulli|dropout|multinomial|c10d"),
@@ -14,8 +19,23 @@ _TRAITS_BY_NAME = {
 }
 
 
+def has_unseen_threads(runs: Sequence[Run]) -> bool:
+    """Return whether threads ran that were not recorded."""
+    return any(run.assumptions.get(kind) for run in runs for kind in (records.OTHER_THREAD, _STARTED_THREAD))
+
+
+def why_incomplete(runs: Sequence[Run]) -> str:
+    """Return why the FLOPs of some runs cannot be stated, as the end of a sentence, or "" if they can."""
+    if any(records.OTHER_THREAD in run.assumptions for run in runs):
+        return "this older trace lacks the modules that ran in other threads; record it again"
+    return ""
+
+
 def upgraded(journal: Sequence[Record], capability: float) -> list[Record]:
-    """Return the records of one process, which saw a GPU with some compute capability, in the current version."""
+    """Return the records of one process, which saw a GPU with some compute capability, in the current version.
+
+    The facts are inferred as version 1 inferred them.
+    """
     result = list(journal)
     operators: list[Operator] = []
     alive: set[int] = set()

@@ -15,8 +15,8 @@ from oasis.profiling.trace.steps import Run
 SUMMED, EXTRAPOLATED, SCALED = "summed", "extrapolated", "scaled"
 """How the recordings of a trace combine.
 
-They are summed for the processes of a script, and for the tiles or frames of a module. Only older traces extrapolate
-short clips to a long one, or scale real passes on small frames by `oasis.profiling.trace.scaling`.
+They are summed for the processes of a script, and for the tiles or frames of a module. `legacy_counts` has the rules
+of the other two.
 """
 
 

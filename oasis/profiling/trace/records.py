@@ -3,7 +3,7 @@
 A `Line`, `Operator`, `Module`, `Caller` or `Holder` is written once. Other records refer to it by its position among
 the records of its type. A storage gets the lowest free number, so that a loop repeats its records.
 
-Records state only what the recorder saw. A new field goes last and has a default, which older traces then get.
+Records state only what the recorder saw. A new field goes last and has a default, so that stored traces load.
 """
 
 from __future__ import annotations
@@ -62,8 +62,6 @@ ATTENTION = "scaled_dot_product_attention"
 # The kinds of an `Assumption`.
 OTHER_THREAD = "other thread"
 """Children of a module ran where nothing is recorded."""
-STARTED_THREAD = "started thread"
-"""In older traces: a module handed work to a thread, where nothing was recorded."""
 ZERO_FRAMES, ZERO_NUMBER = "zero frames", "zero number"
 """A script got zeros in place of a tensor's values, or of a number, which may decide a branch."""
 ASKED_ABOUT_GPU = "asked about the GPU"

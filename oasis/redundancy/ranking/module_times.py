@@ -1,7 +1,6 @@
 """Price removals by the time that their modules take, because FLOPs miss copies, masks and small kernels."""
 
 import re
-import warnings
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
@@ -11,6 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from oasis.core.progress import logger
 from oasis.core.runs.timing.rounds import seconds_of
 from oasis.networks.deploy.runtime import kernel_seconds
 from oasis.networks.inference import forward_clip
@@ -69,6 +69,6 @@ def self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:
         split = breakdown.without_overhead(split, seconds_of(call, device))
     elif device.type == "cuda" or not events:
         reason = NO_KERNELS if events else "the model compiled or another profiler was running"
-        warnings.warn(f"modules are not timed, and removals are priced by FLOPs, because {reason}", stacklevel=2)
+        logger.info(f"modules are not timed, and removals are priced by FLOPs, because {reason}")
         split = {}
     return defaultdict(float, {name: sum(seconds.values()) for name, seconds in split.items()})

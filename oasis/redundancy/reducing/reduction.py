@@ -20,6 +20,7 @@ from safetensors.torch import load_model, save_model
 from torch import nn
 from tqdm import tqdm
 
+from oasis.core.progress import logger
 from oasis.core.runs.gradients import NoGradient
 from oasis.core.runs.limits import release_memory
 from oasis.core.runs.timing.comparison import MAX_TIME_RATIO
@@ -316,7 +317,7 @@ class Reducer:
                 runnable = self.runnable(variant, finetune) if variant.steps else None
                 return compare(runnable, **purpose)  # type: ignore[arg-type]
             except _FAILURES as error:
-                warnings.warn(f"{variant.description} is not timed: {describe_error(error)[:200]}", stacklevel=2)
+                logger.info(f"{variant.description} is not timed: {describe_error(error)[:200]}")
                 return {"error": describe_error(error)[:200]}
 
         return self.cache.record("time", compute, model=key_of(variant, finetune), **purpose, **self.timer.key)

@@ -9,7 +9,7 @@ import torch
 from oasis.core.runs.store import Store
 from oasis.data import builtin, clips
 from oasis.heads.profile import plan, startup
-from oasis.heads.studies.harm.measure import patterns_to_resume
+from oasis.heads.studies.harm.legacy import patterns_to_resume
 from oasis.model.configs import WAN_1_3B
 
 CHILD = """

@@ -26,9 +26,9 @@ from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.pages.sections import Section
 from oasis.core.provenance import code_version
-from oasis.core.runs import dist, legacy
+from oasis.core.runs import dist
 from oasis.core.runs.result_folders import replacing_results
-from oasis.core.runs.store import SETTINGS_FILE, Store
+from oasis.core.runs.store import Store
 from oasis.core.runs.timing.results import time_functions
 from oasis.core.runs.timing.rounds import StoppingRule
 from oasis.data import clips
@@ -37,7 +37,6 @@ from oasis.heads import models
 from oasis.heads.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.heads.studies.harm import page as harm_page
 from oasis.heads.studies.report import Report, StudyRequest
-from oasis.model.configs import with_stored_window
 from oasis.routing import Pattern
 from oasis.routing.heads import PATTERNS, parse_local_patterns
 from oasis.score.devices import torch_threads
@@ -67,16 +66,6 @@ class HarmRequest(StudyRequest):
         """The model and the clips."""
         names = ("model", "data", "cut", "device", "backend", "diffusers")
         return HeadAblation(**{name: getattr(self, name) for name in names})
-
-
-def patterns_to_resume(defaults: Sequence[str], work: Path) -> tuple[str, ...]:
-    """Return a model's default patterns, with fixed cells for the sliding window if the run in `work` used cells."""
-    try:
-        path = legacy.find_settings_file(work / "chunks" / SETTINGS_FILE)
-        record = json.loads(path.read_text(encoding="utf-8"))
-        return with_stored_window(defaults, record.get("settings", record)["patterns"])
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # the store itself reports a damaged file
-        return tuple(defaults)
 
 
 def write_for_report(report: Report) -> None:
@@ -124,7 +113,7 @@ def write_harm_tables(
     }
     if request.diffusers is not None:  # `oasis frontier` runs the model in the same way
         settings["asked"] = json.loads(json.dumps(asdict(request.diffusers), default=str))
-        if not request.diffusers.enlarge:  # runs that were stored without this option still resume
+        if not request.diffusers.enlarge:  # recorded only where it is set
             del settings["asked"]["enlarge"]
     store = Store(work / "chunks")
     store.check_settings(settings, code_version.current())

@@ -1,8 +1,9 @@
-"""Scale the FLOPs of real passes on small clips to a large clip, each operator by its own law.
+"""Count the traces that earlier versions made of small clips, which are extrapolated or scaled to a large one.
 
-The FLOPs of an operator are its rows, such as queries, times the work of a row, such as its keys. Both grow linearly
-with frames, with height and with width, from whatever constant part they have, such as text tokens. Scaling them apart
-makes global attention quadratic, and leaves windows, cross-attention and convolutions linear.
+Scaling treats each operator by its own law. Its FLOPs are its rows, such as queries, times the work of a row, such as
+its keys. Both grow linearly with frames, with height and with width, from whatever constant part they have, such as
+text tokens. Scaling them apart makes global attention quadratic, and leaves windows, cross-attention and convolutions
+linear.
 """
 
 import math
@@ -11,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from oasis.profiling.trace.counts import FlopCount, charged_modules
+from oasis.profiling.trace.counts import Count, FlopCount, charged_modules, weighted_sum
 from oasis.profiling.trace.steps import Run
 
 
@@ -27,6 +28,13 @@ class Work(NamedTuple):
 
     flops: Counter[Group]
     rows: Counter[Group]
+
+
+def extrapolated(counts: Sequence[tuple[float, Count]]) -> Count:
+    """Return the weighted sum of FLOPs, calls, bytes and memory, with the parameters of the last count."""
+    last = counts[-1][1]
+    summed = weighted_sum(counts, (*last.SUMMED, *last.PEAKS))
+    return replace(last, total=summed["by_module"].get("", 0), **summed)
 
 
 def work_of(run: Run) -> Work:
