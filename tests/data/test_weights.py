@@ -7,7 +7,7 @@ from messages import raises_about
 
 from oasis.core import files
 from oasis.core.files import weights_folder
-from oasis.data import weights
+from oasis.data import legacy, weights
 from oasis.score.registry import METRICS
 
 
@@ -67,7 +67,7 @@ def test_a_file_that_earlier_versions_took_is_found_until_the_new_one_is_here(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known(monkeypatch, hashlib.sha256(b"right").hexdigest())
-    monkeypatch.setitem(weights._COMPLETE_NETWORKS, "toy", [("toy-1.pth", hashlib.sha256(b"whole").hexdigest())])
+    monkeypatch.setitem(legacy.COMPLETE_NETWORKS, "toy", [("toy-1.pth", hashlib.sha256(b"whole").hexdigest())])
     (folder / "toy-1.pth").write_bytes(b"whole")
     assert (
         weights.find_weights("toy") == folder / "toy-1.pth"
