@@ -114,7 +114,7 @@ def test_on_a_gpu_shares_are_of_the_time_without_the_profiler(monkeypatch):
     assert module_times.time_shares(network, None) == {"": 1, "0": 0.75}
 
 
-def test_the_launches_of_kernels_never_stand_for_their_time(monkeypatch):
-    with pytest.warns(UserWarning, match="CUPTI"):
-        parts = cost_by_part(on_a_gpu(monkeypatch))
+def test_the_launches_of_kernels_never_stand_for_their_time(monkeypatch, capsys):
+    parts = cost_by_part(on_a_gpu(monkeypatch))
+    assert "CUPTI" in capsys.readouterr().err
     assert [(part["flops_share"], math.isnan(part["time_share"])) for part in parts] == [(0.5, True)] * 2
