@@ -9,7 +9,7 @@ from torch import nn
 
 from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.positions.records import keeping_positions
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import COUNT
 from oasis.core.runs.timing.rounds import wall_clock
 from oasis.heads.routed.routed import route, routing_of, unroute
 from oasis.heads.savings import DENSE, Savings, count_forwards, median_of, rounds_against_dense
@@ -36,7 +36,7 @@ def measure_savings(
     Raises:
         UserError: For the reasons of `route`, or if `run` returns no tensor.
     """
-    check_arguments({"rounds": rounds})
+    COUNT.checked("rounds", rounds)
     is_routed = False
 
     def set_up(routed: bool) -> Callable[[], Any]:

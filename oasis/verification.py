@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, overload
 
 from oasis.core import files
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import COUNT, DEVICE, PATH, TEXT, OptionError
 from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
 from oasis.score import arrays, custom_metrics, registry
@@ -187,7 +187,12 @@ def verify(
         >>> print(oasis.verify(gt + 1, gt + 2, gt=gt, metrics="psnr"))
         worse: fast is worse than base by psnr@y
     """
-    check_arguments(locals())
+    COUNT.checked("workers", workers)
+    PATH.check(references=references, out=out)
+    TEXT.check(align=align)
+    DEVICE.check(device=device)
+    if not isinstance(margin, str | Mapping):
+        raise OptionError("margin", f"is {margin!r:.80}; it must be a dictionary such as {{'psnr': 0.1}}")
     if references is not None:
         if any(value is not None for value in (fast, gt, again, metrics, out)) or margin or align:
             raise UserError("references cannot be combined with other arguments; call verify(NEW, references=FOLDER)")

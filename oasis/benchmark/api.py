@@ -115,25 +115,21 @@ def bench(
         UserError: If a method, the data or an option is invalid.
         FileNotFoundError: If a path does not exist.
     """
-    names_of_metrics, functions = parse_metrics(metrics or None, workers if isinstance(workers, int) else 1)
+    options = dict(locals())  # all but a few arguments are fields of `BenchRequest`, which checks them
+    del options["methods"], options["config"]
+    options["metrics"], options["functions"] = parse_metrics(
+        metrics or None, workers if isinstance(workers, int) else 1
+    )
+    options["device"] = device and str(device)
     entries = _entries(methods)
-    shared: dict[str, Any] = {}
-    for name, value in {"dtype": dtype, "tile": tile, "names": names, "routing": routing, "version": version}.items():
-        if isinstance(value, Mapping):
+    for name in ("dtype", "tile", "names", "routing", "version"):
+        if isinstance(value := options.pop(name), Mapping):
             entries = _with_option(entries, name, value)
         elif value and name != "version":
-            shared[name] = _plain(name, value)
+            options[name] = _plain(name, value)
         elif value is not None and name == "version":
             entries = [replace(entry, version=str(value)) for entry in entries]
-    options = {
-        **{"data": data, "sets": sets, "limit": limit, "clips": clips, "metrics": names_of_metrics},
-        **{"sample": sample, "budget": budget, "seed": seed, "timing": timing, "device": device and str(device)},
-        **{"vary": vary, "controls": controls, "reported": reported, "figure": figure, "functions": functions},
-        **{"out": out, "workers": workers, "engine": engine, "fetch": fetch, "cache": cache},
-        **{"delete_outputs": delete_outputs, "keep_versions": keep_versions, "timeout": timeout},
-        **{"cost_size": cost_size, "align": align},
-    }
-    with opened_request(config, options | shared, entries) as request:
+    with opened_request(config, options, entries) as request:
         return Bench(request).run()
 
 
@@ -147,10 +143,9 @@ def _entries(methods: Methods) -> list[MethodEntry]:
         entries = [MethodEntry.of(source) for source in ([methods] if is_single else methods)]  # type: ignore[arg-type,union-attr]
     if not entries:
         raise UserError("no method was given; name at least one")
-    unnamed = (entry.kind == "object" and not entry.title for entry in entries)
     return [
-        replace(entry, title=default_title(entry.source)) if needs_title else entry
-        for entry, needs_title in zip(entries, unnamed, strict=True)
+        replace(entry, title=entry.title or default_title(entry.source)) if entry.kind == "object" else entry
+        for entry in entries
     ]
 
 

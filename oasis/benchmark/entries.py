@@ -5,12 +5,12 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
-from oasis.benchmark import options
+from oasis.benchmark import kinds
 from oasis.benchmark.methods.script_spec import ScriptSpec, is_script
-from oasis.benchmark.options import Kind, check_options, kinds_of, option
-from oasis.core import vary
+from oasis.core import options, vary
+from oasis.core.options import Kind, check_options, kinds_of, option
 from oasis.errors import UserError, suggest_word
 from oasis.routing import RoutingTable
 
@@ -26,17 +26,17 @@ DENSE = "none"
 _TEXTS = "weights_key layout value_range channels window_padding cell output_layout output_range"
 _COUNTS = "scale pre_upsample window size_multiple min_size lost_pixels min_frames max_frames"
 SCRIPT_SETUP = {
-    **dict.fromkeys(("clone", "python", "formulas"), options.variable(options.PATH)),
+    **dict.fromkeys(("clone", "python", "formulas"), kinds.variable(options.PATH)),
     **dict.fromkeys(("exclude", "include"), options.TEXTS),
 }
 SETUP = {
-    "weights": options.variable(options.PATH),
+    "weights": kinds.variable(options.PATH),
     **SCRIPT_SETUP,
     **dict.fromkeys(_TEXTS.split(), options.TEXT),
-    **dict.fromkeys(_COUNTS.split(), options.variable(options.integer(1))),
-    "window_target": options.variable(options.integer(0)),
+    **dict.fromkeys(_COUNTS.split(), kinds.variable(options.COUNT)),
+    "window_target": kinds.variable(options.WHOLE),
     **dict.fromkeys(("frame_multiple", "output_key"), Kind("a number or a string", str)),
-    **dict.fromkeys(("stateful", "redirect_cuda", "align_corners"), options.variable(options.SWITCH)),
+    **dict.fromkeys(("stateful", "redirect_cuda", "align_corners"), kinds.variable(options.SWITCH)),
 }
 """The fields of `ModelSpec` and `ScriptSpec`, which check them further when the method is loaded."""
 
@@ -61,10 +61,10 @@ class MethodEntry:
     source: Any
     kind: SourceKind | None = field(default=None, compare=False)
     title: str = option(options.TEXT, "")
-    cite: str = option(options.CITATION, "")
-    dtype: str | None = option(options.DTYPE)
-    tile: str | None = option(options.TILE)
-    routing: tuple[RoutingTable | str, ...] = option(options.ROUTINGS, ())
+    cite: str = option(kinds.CITATION, "")
+    dtype: str | None = option(kinds.DTYPE)
+    tile: str | None = option(kinds.TILE)
+    routing: tuple[RoutingTable | str, ...] = option(kinds.ROUTINGS, ())
     names: tuple[str, ...] = option(options.TEXTS, ())
     setup: Mapping[str, Any] = field(default_factory=dict)
     version: str | None = option(options.TEXT, is_stored=False)
@@ -75,7 +75,7 @@ class MethodEntry:
         object.__setattr__(self, "setup", setup)
 
     @classmethod
-    def of(cls, source: MethodSource, **values: Any) -> Self:
+    def of(cls, source: MethodSource, **values: Any) -> "MethodEntry":
         """Return the entry of anything that `oasis.bench` takes as a method."""
         if is_dataclass(source) and isinstance(getattr(source, "source", None), str | Path):  # a spec
             given = {entry.name: getattr(source, entry.name) for entry in fields(source)}
@@ -101,7 +101,7 @@ class MethodEntry:
                 if isinstance(item, str | Path):
                     yield str(item)
 
-    def filled(self, setting: vary.Setting) -> Self:
+    def filled(self, setting: vary.Setting) -> "MethodEntry":
         """Return the entry with the values of a setting. An option that is left empty takes its default."""
 
         def fill(value: Any) -> Any:
@@ -131,8 +131,8 @@ class DatasetEntry:
     path: Path = option(options.PATH)
     title: str = option(options.TEXT, "")
     name: str = option(options.TEXT, "")
-    metrics: tuple[str, ...] = option(options.METRICS, ())
-    inputs: str | None = option(options.INPUTS)
+    metrics: tuple[str, ...] = option(kinds.METRICS, ())
+    inputs: str | None = option(kinds.INPUTS)
     sets: tuple[str, ...] = option(options.NAMES, ())
 
     def __post_init__(self) -> None:
@@ -141,7 +141,7 @@ class DatasetEntry:
         check_options(self)
 
     @classmethod
-    def all_of(cls, value: Any) -> tuple[Self, ...]:
+    def all_of(cls, value: Any) -> "tuple[DatasetEntry, ...]":
         """Return the entries of a path, of a mapping of options, or of a list of these."""
         entries = []
         for item in [value] if isinstance(value, str | os.PathLike | Mapping) else value:

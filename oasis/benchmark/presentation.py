@@ -4,11 +4,10 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import accumulate
-from typing import Self
 
-from oasis.benchmark import options
 from oasis.benchmark.leaderboard.cells import OF_METHODS, PSNR_TO_DENSE
-from oasis.benchmark.options import Kind, check_options, nested, option
+from oasis.core import options
+from oasis.core.options import Kind, check_options, nested, option
 from oasis.errors import UserError
 from oasis.score import registry
 
@@ -93,12 +92,12 @@ class Tables(_Checked):
         return {"main": self.main, "costs": self.costs, "ablation": self.ablation, **self.others}
 
     @classmethod
-    def of(cls, by_name: Mapping[str, TableStyle]) -> Self:
+    def of(cls, by_name: Mapping[str, TableStyle]) -> "Tables":
         """Return the tables that have these styles."""
         usual = {name: by_name[name] for name in _USUAL}
         return cls(**usual, others={name: style for name, style in by_name.items() if name not in usual})
 
-    def showing(self, titles: Iterable[str]) -> Self:
+    def showing(self, titles: Iterable[str]) -> "Tables":
         """Return the tables with some more methods in the main one, if that has a choice of methods."""
         methods = tuple(dict.fromkeys([*self.main.methods, *titles])) if self.main.methods else ()
         return replace(self, main=replace(self.main, methods=methods))

@@ -1,4 +1,7 @@
-"""What a benchmark is asked to do. The command line, Python and an experiment's file all fill this one request."""
+"""What a benchmark is asked to do. The command line, Python and an experiment's file all fill this one request.
+
+Every command imports this module for its help, so it must import quickly, and in the light package.
+"""
 
 import math
 import re
@@ -6,23 +9,28 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from oasis.benchmark import options
+from oasis.benchmark import kinds
 from oasis.benchmark.entries import DATASETS, DatasetEntry, MethodEntry
+from oasis.benchmark.kinds import DEFAULT_METRICS
 from oasis.benchmark.leaderboard.columns import dataset_metrics, metrics_named
-from oasis.benchmark.options import DEFAULT_METRICS, Kind, check_options, nested, option
 from oasis.benchmark.presentation import Figures, Tables
+from oasis.core import options
+from oasis.core.options import COUNT, SWITCH, Kind, check_options, nested, option
 from oasis.core.runs.dist import Engine
+from oasis.core.runs.limits import available_cpus
 from oasis.core.vary import Lists, check_names
 from oasis.data.cards.dataset import DatasetCard
 from oasis.errors import UserError
 from oasis.profiling.record import COST_SIZE
 from oasis.routing import RoutingTable
-from oasis.score import custom_metrics, registry
+from oasis.score import registry
 from oasis.score.align import policy
-from oasis.score.custom_metrics import CustomMetric
 from oasis.score.devices import choose_device
+
+if TYPE_CHECKING:
+    from oasis.score.custom_metrics import CustomMetric
 
 MAX_CONTROLS = 32
 MAX_COST_PIXELS = 10**9
@@ -76,93 +84,187 @@ class ResolvedMetrics(NamedTuple):
     """The `names` in each list of metrics, where custom ones have those of tables, and the `functions` of those."""
 
     names: Mapping[tuple[str, ...], str]
-    functions: tuple[CustomMetric, ...]
+    functions: "tuple[CustomMetric, ...]"
 
 
 @dataclass(frozen=True, kw_only=True)
 class BenchRequest:
-    """The options of a benchmark, under the names of `oasis bench --help`. Raises UserError if one is invalid.
+    """The options of a benchmark, each with its check and its help. Raises UserError if one is invalid.
+
+    The fields are in the order of an experiment's file.
 
     Attributes:
         name: Makes the labels of its tables unique.
         workdir: The folder in which commands and the user's code run.
-        data: The test sets, or folders of them. Without any, the built-in clips are used.
-        sets: The names of the datasets to keep; by default all.
-        inputs: The LQ inputs of the datasets that name none of their own; see `find_datasets`.
-        clips: The number of clips per dataset, or None for all.
-        limit: The number of frames per clip, or None for all.
-        metrics: Replaces the standard metrics of each dataset that has none of its own. It may name custom ones.
-        align: As in `oasis score`.
-        sample: The most frames per clip that are scored, or None for no limit.
-        budget: The seconds after which the run ends, or None for no limit.
-        seed: The seed of the sample, and of the first control.
-        cost_size: The frames x height x width of the input clip on which the costs of every method are measured.
-        timing: Measure the runtime, and show it in the tables.
         device: The device that the user chose. With "cpu", commands are kept from the GPU too.
-        model: The model that "oasis" stands for.
-        study_heads: Also compare KL-based with random routings of that model, on the built-in clips.
+        study_heads: Also compare KL-based with random routings of `model`, on the built-in clips.
         methods: The methods. Without any, the default ones run.
-        dtype: The precision of the models that have none of their own.
-        tile: Their chunks and tiles, likewise.
-        routing: Their routings, likewise.
-        names: The naming rules of the commands and folders of outputs that have none of their own.
         vary: The values of each placeholder in the methods.
-        controls: The number of random routings of equal cost for each routing.
-        reported: A CSV file of results from other papers.
         tables: The methods, captions and labels of the tables.
         figures: What the figures show.
-        out: The folder of the results.
-        work: The folder of the caches; by default in `out`.
-        workers: The most jobs at a time.
         engine: Whether jobs run on this machine or on a Ray cluster.
-        timeout: The seconds after which a call of a command or of file.py:Name is ended, or None for no limit.
-        fetch: Download missing weights first.
-        cache: Reuse the outputs of earlier runs.
-        delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
-        keep_versions: Of how many versions of each name the outputs are kept. All scores are.
         functions: The in-memory custom metrics that `metrics` names.
         added_methods: How many of the last `methods` were added to those of an experiment's file.
     """
 
     name: str = option(options.matching("[A-Za-z0-9-]*", "a word of letters, digits and hyphens"), "")
     workdir: Path = option(options.PATH, Path())
-    data: tuple[DatasetEntry, ...] = option(DATASETS, ())
-    sets: tuple[str, ...] = option(options.NAMES, ())
-    inputs: str | None = option(options.INPUTS)
-    clips: int | None = option(options.integer(1))
-    limit: int | None = option(options.integer(2))
-    metrics: tuple[str, ...] = option(options.METRICS, ())
-    align: str = option(Kind("a string", _policy), "")
-    sample: int | None = option(options.integer(1))
-    budget: float | None = option(DURATION)
-    seed: int = option(options.integer(0), 0)
-    cost_size: str = option(Kind("frames x height x width, such as 32x180x320", _cost_size), COST_SIZE)
-    timing: bool = option(options.SWITCH, True)
+    data: tuple[DatasetEntry, ...] = option(
+        DATASETS,
+        (),
+        usage="--data FOLDER...  folder of test sets as they are distributed, of GT/LQ (or HR/LR) pairs, or of GT "
+        "clips, whose low-quality input is then generated; repeatable (default: four built-in clips)",
+    )
+    sets: tuple[str, ...] = option(
+        options.NAMES, (), group="subsets", usage="--sets NAMES  only these test sets, such as reds4,udm10"
+    )
+    inputs: str | None = option(
+        kinds.INPUTS,
+        group="experts",
+        usage="--inputs NAMES  low-quality inputs as named by `oasis datasets show`, such as bi,bd, dove or all, or "
+        "the name of your own LQ folder (default: one per test set)",
+    )
+    clips: int | None = option(COUNT, group="subsets", usage="--clips N  only the first N clips of each test set")
+    limit: int | None = option(
+        options.integer(2), group="subsets", usage="--limit N  only the first N frames of each clip; the table says so"
+    )
+    metrics: tuple[str, ...] = option(
+        kinds.METRICS,
+        (),
+        group="experts",
+        usage="--metrics NAMES  metrics from `oasis metrics`, or FILE.py:FUNCTION for your own, instead of those that "
+        'papers report for each test set; "default" stands for those, as in default,niqe',
+    )
+    align: str = option(
+        Kind("a string", _policy),
+        "",
+        group="experts",
+        usage="--align POLICY  allowed differences between output and ground truth, as in `oasis score`",
+    )
+    sample: int | None = option(
+        COUNT, group="estimates", usage="--sample N  score only N random frames of each clip, the same for all methods"
+    )
+    budget: float | None = option(
+        DURATION,
+        group="estimates",
+        usage="--budget DURATION  enlarge the sample until this time is spent, such as 30m, 2h or 600 (seconds); "
+        "repeat the command to go on",
+    )
+    seed: int = option(
+        options.WHOLE, 0, group="estimates", usage="--seed INT  seed of the sample and of the controls (default: 0)"
+    )
+    cost_size: str = option(
+        Kind("frames x height x width, such as 32x180x320", _cost_size),
+        COST_SIZE,
+        usage="--cost-size TxHxW  frames, height and width of the input clip on which the FLOPs, runtime and peak "
+        f"memory of every method are measured (default: {COST_SIZE})",
+    )
+    timing: bool = option(
+        SWITCH, True, usage="--no-timing  leave out the runtime, which can take minutes to measure on a CPU"
+    )
     device: str | None = option(options.matching(r"cpu|cuda(:\d+)?", "cpu or cuda"))
-    model: str = option(options.TEXT, "tiny")
-    study_heads: bool = option(options.SWITCH, False)
+    model: str = option(
+        options.TEXT,
+        "tiny",
+        group="experts",
+        usage='--model NETWORK  what "oasis" stands for: tiny (default), or the folder of a trained OASIS model; any '
+        "other model is benchmarked like a --method",
+    )
+    study_heads: bool = option(SWITCH, False)
     methods: tuple[MethodEntry, ...] = option(Kind("a list of methods", tuple), ())
-    dtype: str | None = option(options.DTYPE)
-    tile: str | None = option(options.TILE)
-    routing: tuple[RoutingTable | str, ...] = option(options.ROUTINGS, ())
-    names: tuple[str, ...] = option(options.TEXTS, ())
-    vary: Lists = option(options.LISTS, {})
-    controls: int = option(options.integer(0, MAX_CONTROLS), 0)
-    reported: Path | None = option(options.PATH)
+    dtype: str | None = option(
+        kinds.DTYPE,
+        group="protocol",
+        usage="--dtype DTYPE  float32, bfloat16 or float16 (default: the model's; bfloat16 for OASIS and DOVE on a "
+        "GPU)",
+    )
+    tile: str | None = option(
+        kinds.TILE,
+        group="protocol",
+        usage="--tile TxHxW  frames per chunk and LQ pixels per tile, or 'whole' (default: whole, except for OASIS and "
+        "key frames)",
+    )
+    routing: tuple[RoutingTable | str, ...] = option(
+        kinds.ROUTINGS,
+        (),
+        group="protocol",
+        usage="--routing FILE  routing.json from `oasis profile`, HEADS.csv:RULE with a rule of `oasis route` (add "
+        ",statistic=NAME for another loss), or 'none'; repeat it for a row each (default: the routing that the model "
+        "was trained with, if any); a script takes it only after its --method",
+    )
+    names: tuple[str, ...] = option(
+        options.TEXTS,
+        (),
+        group="scripts",
+        usage="--names PAIR  OUTPUT=CLIP or a template such as '{clip}_x4'; repeatable; before any --method, for all",
+    )
+    vary: Lists = option(kinds.LISTS, {})
+    controls: int = option(
+        options.integer(0, MAX_CONTROLS),
+        0,
+        group="ablations",
+        usage="--controls INT  compare each routing with this many random ones of equal cost",
+    )
+    reported: Path | None = option(
+        options.PATH,
+        group="paper",
+        usage="--reported FILE  CSV of results from other papers (columns: method, dataset, then psnr, ssim, ...); "
+        "they are added to table.tex, marked, with their digits unchanged",
+    )
     tables: Tables = option(nested(Tables), Tables())
     figures: Figures = option(nested(Figures), Figures())
 
-    out: Path = option(options.PATH, Path("runs", "bench"), is_stored=False)
-    work: Path | None = option(options.PATH, is_stored=False)
-    workers: int = option(options.integer(1), 1, is_stored=False)
-    engine: Engine = option(options.one_of("local", "ray"), "local", is_stored=False)
-    timeout: float | None = option(DURATION, is_stored=False)
-    fetch: bool = option(options.SWITCH, False, is_stored=False)
-    cache: bool = option(options.SWITCH, True, is_stored=False)
-    delete_outputs: bool = option(options.SWITCH, False, is_stored=False)
-    keep_versions: int = option(options.integer(1), 2, is_stored=False)
-    functions: tuple[CustomMetric, ...] = option(Kind("a list of metrics", tuple), (), is_stored=False)
-    added_methods: int = option(options.integer(0), 0, is_stored=False)
+    out: Path = option(
+        options.PATH,
+        Path("runs", "bench"),
+        is_stored=False,
+        usage="--out OUT  folder for the tables, the HTML report and the per-clip scores (default: runs/bench, or the "
+        "folder of the run whose experiment --config is)",
+    )
+    work: Path | None = option(
+        options.PATH,
+        is_stored=False,
+        group="experts",
+        usage="--work WORK  cache folder for clips, outputs and scores, from which an interrupted run resumes "
+        "(default: OUT/work)",
+    )
+    workers: int = option(
+        COUNT,
+        1,
+        is_stored=False,
+        group="experts",
+        usage=f"--workers N={available_cpus()}  the most jobs at a time; fewer run if memory is short, and one per GPU",
+    )
+    engine: Engine = option(options.ENGINE, "local", is_stored=False)
+    timeout: float | None = option(
+        DURATION,
+        is_stored=False,
+        group="experts",
+        usage="--timeout DURATION  end a call of a command or of file.py:Name after this time, such as 30m; its clips "
+        "fail",
+    )
+    fetch: bool = option(
+        SWITCH, False, is_stored=False, usage="--fetch  first download missing weights of metrics and of small networks"
+    )
+    cache: bool = option(
+        SWITCH, True, is_stored=False, usage="--no-cache  run every method again instead of reusing its cached outputs"
+    )
+    delete_outputs: bool = option(
+        SWITCH,
+        False,
+        is_stored=False,
+        group="experts",
+        usage="--delete-outputs  delete each output that the benchmark made, once it is scored and previewed",
+    )
+    keep_versions: int = option(
+        COUNT,
+        2,
+        is_stored=False,
+        group="experts",
+        usage="--keep-versions N=2  keep the outputs of the last N versions of each name; all scores are kept",
+    )
+    functions: "tuple[CustomMetric, ...]" = option(Kind("a list of metrics", tuple), (), is_stored=False)
+    added_methods: int = option(options.WHOLE, 0, is_stored=False)
 
     def __post_init__(self) -> None:
         check_options(self)
@@ -195,6 +297,8 @@ class BenchRequest:
     @cached_property
     def resolved_metrics(self) -> ResolvedMetrics:
         """The requested metrics. Custom ones are loaded when this is first read."""
+        from oasis.score import custom_metrics
+
         lists = dict.fromkeys([self.metrics, *(entry.metrics for entry in self.data)])
         resolved = {metrics: custom_metrics.resolve(",".join(metrics)) for metrics in lists}
         loaded = [function for _, functions in resolved.values() for function in functions]

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from oasis.cli.packages import describe_missing
+from oasis.core.options import OptionError
 from oasis.errors import UserError
 
 DEBUG_VARIABLE = "OASIS_DEBUG"
@@ -86,6 +87,8 @@ def _describe_expected(error: BaseException) -> str | None:
     if isinstance(error, ModuleNotFoundError):  # the light package leaves dependencies out on purpose
         with contextlib.suppress(ModuleNotFoundError):
             return describe_missing(error)
+    if isinstance(error, OptionError):
+        return f"--{error.name.replace('_', '-')} {error.problem}"
     if isinstance(error, OSError) and error.filename and error.strerror:
         return f"{error.filename}: {error.strerror}"
     is_from_parser = isinstance(error, ValueError) and type(error).__module__ in _PARSER_MODULES

@@ -54,7 +54,7 @@ class Parser(argparse.ArgumentParser):
         options.setdefault("formatter_class", _HelpFormatter)
         super().__init__(**options)
 
-    def add_usage(self, text: str) -> None:
+    def add_usage(self, text: str, **overrides: Any) -> None:
         """Add arguments that are written as a help page shows them, with two spaces or more before what they mean.
 
             film IN             a positional argument; `ARGUMENT_PARSERS` says how IN is read
@@ -64,7 +64,7 @@ class Parser(argparse.ArgumentParser):
             --fetch             a switch
             [for experts]       a heading; under [required] all must be given, and under [either] one at most
 
-        A line without two spaces continues the one before.
+        A line without two spaces continues the one before, or describes a heading. `overrides` go to `add_argument`.
         """
         entries: list[list[str]] = []
         for line in filter(None, map(str.strip, text.splitlines())):
@@ -76,13 +76,17 @@ class Parser(argparse.ArgumentParser):
         group: argparse._ActionsContainer = self
         heading = ""
         for usage, *lines in entries:
+            help_text = " ".join(lines).strip()
             if usage.startswith("["):
                 heading = usage.strip("[]")
-                group = self.add_mutually_exclusive_group() if heading == "either" else self.add_argument_group(heading)
+                is_exclusive = heading == "either"
+                group = (
+                    self.add_mutually_exclusive_group() if is_exclusive else self.add_argument_group(heading, help_text)
+                )
             else:
                 name, *tokens = usage.split()
                 options = _argparse_options(tokens, option=name.startswith("-"))
-                action = group.add_argument(name, help=" ".join(lines), **options)
+                action = group.add_argument(name, help=help_text, **options | overrides)
                 action.required |= heading == "required"
 
     def hide(self, *names: str) -> None:
@@ -136,7 +140,7 @@ def _argparse_options(tokens: Sequence[str], *, option: bool) -> dict[str, Any]:
         return {"action": "store_true"}
     if len(tokens) > 1:
         return {"nargs": len(tokens), "metavar": tuple(tokens)}
-    word, _, default = tokens[0].partition("=")
+    word, _, default = (tokens[0], "", "") if tokens[0].endswith("...") else tokens[0].partition("=")
     kind, is_repeated = word.strip("[]").removesuffix("..."), "..." in word
     options: dict[str, Any] = {"default": default} if default else {}
     if kind.islower():

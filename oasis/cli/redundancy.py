@@ -22,6 +22,7 @@ from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
 from oasis.core.files import locked_folder
 from oasis.core.files.manifest import check_result_folder
+from oasis.core.options import WHOLE
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
 from oasis.core.runs.result_folders import replacing_results
@@ -99,8 +100,7 @@ def _redundancy(args: argparse.Namespace) -> None:
         raise UserError(f"--model {args.model} is no network that can be changed; pass it to `oasis memory`")
     from oasis.networks.loading.sources import kind_of
 
-    if args.finetune < 0:
-        raise UserError(f"--finetune is {args.finetune}; use an integer of at least 0")
+    WHOLE.check(finetune=args.finetune)
     kind = kind_of(model_spec(args).source)
     args.device = choose_device(args.device or ("cpu" if args.runtime == "openvino" else None))
     if kind != "diffusers" or args.axes:
@@ -131,9 +131,8 @@ def _analyze(args: argparse.Namespace) -> None:
 
     tolerance = dataclass_from_arguments(Tolerance, args)
     workload = Workload(size=parse_sizes("--size", args.size, 2) if args.size else None, budget=args.budget)
-    axes = tuple(dict.fromkeys(args.axes.split(","))) if args.axes else AXES
     crop = parse_sizes("--crop", args.crop, 2) if args.crop else None
-    options = dataclass_from_arguments(Options, args, axes=axes, crop=crop, max_clips=args.clips)
+    options = dataclass_from_arguments(Options, args, axes=args.axes or AXES, crop=crop, max_clips=args.clips)
     loaded = loader.load_observed(model_spec(args), device=args.device)
     loaded.log_assumed()
     out = _result_folder(args)

@@ -16,7 +16,7 @@ from oasis.attention.costs import head_flops
 from oasis.attention.patterns import GLOBAL
 from oasis.attention.positions.tokens import Contents
 from oasis.attention.statistics import head_statistics
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import COUNT, WHOLE
 from oasis.core.runs.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
 from oasis.heads.models import ModelAdapter
 from oasis.routing import Pattern
@@ -102,7 +102,8 @@ def head_importance(
     Example:
         >>> table = oasis.head_importance(vit, lambda: vit(images).logits, ["window-4x4"])  # doctest: +SKIP
     """
-    check_arguments(locals())
+    COUNT.check(passes=passes)
+    WHOLE.check(seed=seed)
 
     def observed(probe: ImportanceProbe) -> Tensor:
         with watch(model, probe, tokens=tokens):

@@ -11,9 +11,9 @@ from torch import nn
 from oasis import networks
 from oasis.attention.capture.weights import sha256_of_state
 from oasis.core import runs
+from oasis.core.options import DEVICE, PATH, SWITCH, TEXT
 from oasis.core.provenance.observation import Observation
 from oasis.core.runs import user_code
-from oasis.core.runs.arguments import check_arguments
 from oasis.core.runs.seeding import seeded
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
@@ -70,7 +70,10 @@ def load(
         UserError: If the model is unknown, the checkpoint does not fit, or no calling convention works.
         FileNotFoundError: If a file or published weights are missing.
     """
-    check_arguments(locals())
+    DEVICE.check(device=device)
+    PATH.check(weights=weights)
+    TEXT.check(weights_key=weights_key, name=name)
+    SWITCH.check(key_frames=key_frames)
     if unknown := convention.keys() - {field.name for field in fields(Convention)}:
         raise UserError(f"unknown option {min(unknown)!r}; choose from {', '.join(f.name for f in fields(Convention))}")
     dtype = None if dtype is None else _dtype_name(dtype)

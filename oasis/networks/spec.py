@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Any
 
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import COUNT, SWITCH, WHOLE, check_options, option
 from oasis.errors import UserError
 from oasis.networks import cells
 from oasis.score.metric_conventions import RANGES
@@ -21,7 +21,6 @@ _CHOICES = {
     "channels": ("rgb", "bgr", "y"),
     "window_padding": ("replicate", "reflection", "reflection_circle"),
 }
-_POSITIVE = ("scale", "pre_upsample", "window", "size_multiple", "min_size", "lost_pixels", "min_frames", "max_frames")
 
 
 def _choice(name: str, value: Any, allowed: tuple[str, ...]) -> str | None:
@@ -66,33 +65,30 @@ class Convention:
     layout: str | None = None
     value_range: str | None = None
     channels: str | None = None
-    scale: int | None = None
-    pre_upsample: int | None = None
-    window: int | None = None
-    window_target: int | None = None
+    scale: int | None = option(COUNT)
+    pre_upsample: int | None = option(COUNT)
+    window: int | None = option(COUNT)
+    window_target: int | None = option(WHOLE)
     window_padding: str | None = None
-    size_multiple: int | None = None
-    min_size: int | None = None
-    lost_pixels: int | None = None
+    size_multiple: int | None = option(COUNT)
+    min_size: int | None = option(COUNT)
+    lost_pixels: int | None = option(COUNT)
     frame_multiple: int | str | None = None
-    min_frames: int | None = None
-    max_frames: int | None = None
+    min_frames: int | None = option(COUNT)
+    max_frames: int | None = option(COUNT)
     output_key: int | str | None = None
     output_layout: str | None = None
     output_range: str | None = None
-    stateful: bool | None = None
+    stateful: bool | None = option(SWITCH)
     cell: str | None = None
-    redirect_cuda: bool | None = None
-    align_corners: bool | None = None
+    redirect_cuda: bool | None = option(SWITCH)
+    align_corners: bool | None = option(SWITCH)
 
     def __post_init__(self) -> None:
         """Normalize alternative spellings, such as ``"(b, t, c, h, w)"`` and ``(-1, 1)``, and validate."""
         for name, allowed in _CHOICES.items():
             object.__setattr__(self, name, _choice(name, getattr(self, name), allowed))
-        check_arguments(vars(self))
-        for name in _POSITIVE:
-            if (value := getattr(self, name)) is not None and (type(value) is not int or value < 1):
-                raise UserError(f"{name} is {value!r}; it must be a positive integer")
+        check_options(self)
         if self.window_target is not None and not 0 <= self.window_target < (self.window or 0):
             raise UserError(f"window_target is {self.window_target}; it must be an index into window={self.window}")
         if self.max_frames and self.padded_length(1) > self.max_frames:

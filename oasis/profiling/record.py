@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
 
 COST_SIZE = "32x180x320"
 """The default frames, height and width of the clip. Its 4x output is 1280x720, and as long as the clips of UDM10."""
@@ -89,16 +89,16 @@ class CostRecord:
         return getattr(self, key)
 
     @classmethod
-    def withheld(cls, reason: str) -> Self:
+    def withheld(cls, reason: str) -> "CostRecord":
         """Return the record of a method of which nothing could be measured."""
         return cls(flops=Quantity(reason=reason), time=Quantity(reason=reason), memory=Quantity(reason=reason))
 
     @classmethod
-    def of_json(cls, stored: Mapping[str, Any]) -> Self:
+    def of_json(cls, stored: Mapping[str, Any]) -> "CostRecord":
         """Return the record that `dataclasses.asdict` gave as these fields."""
         return cls(**{**stored, **{name: Quantity(**stored[name]) for name in QUANTITIES}})
 
-    def without_time(self, reason: str = "") -> Self:
+    def without_time(self, reason: str = "") -> "CostRecord":
         """Return the record as if it had not been timed."""
         return replace(self, time=Quantity(reason=reason), gpu_peak=None, tf32=None, spread=(), rounds=0, is_busy=False)
 

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import COUNT, DEVICE, ENGINE, PATH, WHOLE
 from oasis.core.runs.dist import Engine
 from oasis.networks import loader
 from oasis.networks.state import copy_module
@@ -107,25 +107,28 @@ def analyze(
         >>> report.export("fast.onnx")  # doctest: +SKIP
         >>> fast = report.reduce(max_psnr_drop=0.1)  # doctest: +SKIP
     """
-    check_arguments(locals() | {"clips": None})  # here they are the clips, not their number
+    WHOLE.checked("finetune", finetune)
+    COUNT.checked("workers", workers)
+    ENGINE.check(engine=engine)
+    DEVICE.check(device=device)
     tolerance = Tolerance(
         max_drop=max_drop, max_lpips=max_lpips, min_psnr=min_psnr, max_flicker=max_flicker, max_distance=max_distance
     )
-    workload = Workload(size=size and (size[0], size[1]), budget=budget)
+    workload = Workload(size=size, budget=budget)
     options = Options(
-        axes=tuple(dict.fromkeys(axes.split(",") if isinstance(axes, str) else axes)),
+        axes=axes,  # type: ignore[arg-type]
         modules=modules,
         pattern=pattern,
         max_clips=max_clips,
         frames=frames,
-        crop=crop and (crop[0], crop[1]),
+        crop=crop,
         degradation=degradation,
         seeds=seeds,
         seed=seed,
         device=device or choose_device("cpu" if runtime == "openvino" else None),
         runtime=runtime,
     )
-    folder = None if out is None else Path(out).expanduser()
+    folder = None if out is None else PATH.checked("out", out).expanduser()
     if folder is not None:
         check_folder(folder)
     with torch.inference_mode(False):

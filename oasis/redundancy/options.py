@@ -4,6 +4,7 @@ import math
 from dataclasses import dataclass
 
 from oasis.attention.patterns import parse_pattern
+from oasis.core.options import COUNT, NAMES, TEXT, WHOLE, Kind, check_options, one_of, option, require
 from oasis.errors import UserError
 
 AXES = ("precision", "channels", "blocks", "heads", "frames", "regions")
@@ -11,6 +12,14 @@ DEGRADATIONS = ("bicubic", "standard")
 RUNTIMES = ("openvino", "torch")
 MIN_SIDE, MAX_SIDE = 16, 8192
 MIN_PSNR = 45.0
+_LIMIT = Kind("a finite number of at least 0", lambda x: require(x, x is not True and 0 <= x < math.inf))
+_SECONDS = Kind("a positive number of seconds", lambda x: require(x, x is not True and 0 < x < math.inf))
+_SIDES = Kind("two integers, height and width", lambda pair: require(tuple(map(COUNT.convert, pair)), len(pair) == 2))
+
+
+def _axes(names: object) -> tuple[str, ...]:
+    axes = tuple(dict.fromkeys(NAMES.convert(names)))
+    return require(axes, axes and set(axes) <= set(AXES))
 
 
 class TooSmall(UserError):
@@ -31,16 +40,14 @@ class Tolerance:
             limits of `oasis.redundancy.self_distance` grow with it.
     """
 
-    max_drop: float = 0.1
-    max_lpips: float = 0.01
-    min_psnr: float | None = None
-    max_flicker: float = 0.1
-    max_distance: float = 2.0
+    max_drop: float = option(_LIMIT, 0.1)
+    max_lpips: float = option(_LIMIT, 0.01)
+    min_psnr: float | None = option(_LIMIT)
+    max_flicker: float = option(_LIMIT, 0.1)
+    max_distance: float = option(_LIMIT, 2.0)
 
     def __post_init__(self) -> None:
-        for name, value in vars(self).items():
-            if value is not None and not (math.isfinite(value) and value >= 0):
-                raise UserError(f"--{name.replace('_', '-')} is {value}; use a finite number of at least 0")
+        check_options(self)
 
     @property
     def required_psnr(self) -> float:
@@ -52,35 +59,26 @@ class Tolerance:
 class Options:
     """What to analyse, and on how much data. `oasis.analyze` documents the fields."""
 
-    axes: tuple[str, ...] = AXES
-    modules: str = "*"
-    pattern: str | None = None
-    max_clips: int = 6
-    frames: int | None = None
-    crop: tuple[int, int] | None = None
-    degradation: str | None = None
-    seeds: int = 1
-    seed: int = 0
+    axes: tuple[str, ...] = option(Kind(f"some of {', '.join(AXES)}", _axes), AXES)
+    modules: str = option(TEXT, "*")
+    pattern: str | None = option(TEXT)
+    max_clips: int = option(COUNT, 6)
+    frames: int | None = option(COUNT)
+    crop: tuple[int, int] | None = option(_SIDES)
+    degradation: str | None = option(one_of(*DEGRADATIONS))
+    seeds: int = option(COUNT, 1)
+    seed: int = option(WHOLE, 0)
     device: str = "cpu"
-    runtime: str | None = None
+    runtime: str | None = option(one_of(*RUNTIMES))
 
     def __post_init__(self) -> None:
-        if not self.axes or not set(self.axes) <= set(AXES):
-            raise UserError(f"--axes is {','.join(self.axes)!r}; choose from {', '.join(AXES)}")
-        if self.degradation not in (None, *DEGRADATIONS):
-            raise UserError(f"--degradation is {self.degradation!r}; choose from {', '.join(DEGRADATIONS)}")
-        if self.runtime not in (None, *RUNTIMES):
-            raise UserError(f"--runtime is {self.runtime!r}; choose from {', '.join(RUNTIMES)}")
+        check_options(self)
         if self.runtime == "openvino" and self.device != "cpu":
             raise UserError(
                 f"--runtime openvino runs on the CPU, not on {self.device}; add --device cpu, or leave it out"
             )
         if self.crop is not None and min(self.crop) < MIN_SIDE:
             raise TooSmall(f"--crop is {self.crop[0]}x{self.crop[1]}; use at least {MIN_SIDE}x{MIN_SIDE}")
-        counts = ("clips", self.max_clips, 1), ("frames", self.frames, 1), ("seeds", self.seeds, 1)
-        for name, value, minimum in (*counts, ("seed", self.seed, 0)):
-            if value is not None and value < minimum:
-                raise UserError(f"--{name} is {value}; use an integer of at least {minimum}")
         if self.pattern is not None and parse_pattern(self.pattern).kind == "global":
             raise UserError("--pattern is global, which restricts nothing; use a local pattern such as window-4x4")
 
@@ -95,17 +93,10 @@ class Workload:
             single axes gets a tenth as much again.
     """
 
-    size: tuple[int, int] | None = None
-    budget: float = 300.0
+    size: tuple[int, int] | None = option(_SIDES)
+    budget: float = option(_SECONDS, 300.0)
 
     def __post_init__(self) -> None:
+        check_options(self)
         if self.size is not None and not MIN_SIDE <= min(self.size) <= max(self.size) <= MAX_SIDE:
             raise UserError(f"--size is {self.size[0]}x{self.size[1]}; use sides from {MIN_SIDE} to {MAX_SIDE} pixels")
-        if not (math.isfinite(self.budget) and self.budget > 0):
-            raise UserError(f"--budget is {self.budget}; use a positive number of seconds")
-
-
-def check_finetune(steps: int) -> None:
-    """Raise UserError unless a number of distillation steps is valid."""
-    if steps < 0:
-        raise UserError(f"finetune is {steps}; use an integer of at least 0")

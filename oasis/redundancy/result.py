@@ -17,6 +17,7 @@ from torch import nn
 from oasis.core import files
 from oasis.core.files.legacy import visible_names
 from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.options import WHOLE
 from oasis.core.runs.formatting import counted
 from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError, errors_as_warnings
@@ -29,7 +30,7 @@ from oasis.networks.stack.capabilities import capabilities_of
 from oasis.redundancy.analysis import Analysis
 from oasis.redundancy.executing import aggregation, breakdown, exporting
 from oasis.redundancy.executing.timing import describe_noise
-from oasis.redundancy.options import Tolerance, check_finetune
+from oasis.redundancy.options import Tolerance
 from oasis.redundancy.outcome import Outcome, reduce_within
 from oasis.redundancy.ranking import temporal
 from oasis.redundancy.reducing import key_frames, tensorrt
@@ -275,7 +276,7 @@ class RedundancyReport:
         overrides = {"max_drop": max_drop, "min_psnr": min_psnr}
         tolerance = replace(self.tolerance, **{name: value for name, value in overrides.items() if value is not None})
         best, finetune = self._outcome.reduction.best, self._finetune if finetune is None else finetune
-        check_finetune(finetune)
+        WHOLE.check(finetune=finetune)
         has_int8 = best is not None and best.variant.has_int8
         if (tolerance, finetune) == (self.tolerance, self._finetune) and not (as_module and has_int8):
             return best

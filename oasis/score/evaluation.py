@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 import pandas as pd
 
 from oasis.core.files.dataframes import read_csv
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import COUNT, DEVICE, PATH, SWITCH, TEXT, TEXTS, OptionError, one_of
 from oasis.errors import UserError
 from oasis.score import arrays, bit_depth, registry, undefined_frames
 from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
@@ -95,7 +95,15 @@ def evaluate(
         UserError: For invalid input. If a clip fails the alignment check, the message suggests a value for `align`.
         FileNotFoundError: If a path does not exist.
     """
-    check_arguments(locals())
+    one_of(*get_args(Per)).checked("per", per)
+    COUNT.check(limit=limit)
+    COUNT.checked("workers", workers)
+    SWITCH.check(opencv=opencv, strict=strict, fetch=fetch)
+    TEXT.check(method=method, align=align, layout=layout, channels=channels)
+    PATH.check(dataset=dataset or None, out=out)
+    DEVICE.check(device=device)
+    if not isinstance(baselines, Mapping | None):
+        raise OptionError("baselines", f"is {baselines!r:.80}; it must be a dictionary by name")
     declared = arrays.ArrayFormat(layout=layout, value_range=value_range, channels=channels)
     as_path = partial(arrays.as_path, declared=declared, gt=gt)
     text, functions = parse_metrics(metrics, workers)
@@ -110,9 +118,9 @@ def evaluate(
             functions=functions,
             method=method,
             align=align,
-            names=(names,) if isinstance(names, str) else tuple(names),
+            names=TEXTS.checked("names", names),
             limit=limit,
-            mean=mean,
+            mean=one_of(*get_args(Mean)).checked("mean", mean),
             opencv=opencv,
             device=choose_device(device),
         )

@@ -12,8 +12,8 @@ from torch import Tensor
 from oasis import __version__
 from oasis.core import files
 from oasis.core.files.records import Field, parse_file
+from oasis.core.options import WHOLE
 from oasis.core.pages.html import render_template
-from oasis.core.runs.arguments import check_arguments
 from oasis.errors import UserError
 from oasis.model import tensors
 from oasis.model.checkpoint import Naming, read_published, save
@@ -69,7 +69,7 @@ class ConversionRequest:
                 "--videos is only used to fit the patch embedding, so it cannot be combined with --embedding random; "
                 "remove one of them"
             )
-        check_arguments({"seed": self.seed}, as_options=True)
+        WHOLE.check(seed=self.seed)
 
 
 def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:

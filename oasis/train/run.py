@@ -15,7 +15,7 @@ import torch
 
 from oasis.core import files
 from oasis.core.files.backups import keeping_replaced
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import WHOLE
 from oasis.core.runs.store import SETTINGS_FILE, Store
 from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
@@ -85,7 +85,7 @@ class TrainingSettings:
     with_builtin: bool = True
 
     def __post_init__(self) -> None:
-        check_arguments({"seed": self.seed}, as_options=True)
+        WHOLE.check(seed=self.seed)
         if self.shards is not None and self.videos is not None:
             raise UserError(
                 "--shards cannot be combined with --videos, because shards already contain the training crops; "

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from oasis.core import files
+from oasis.core.options import COUNT, DEVICE, PATH, SWITCH
 from oasis.core.progress import logger
-from oasis.core.runs.arguments import check_arguments
 from oasis.data import outputs
 from oasis.data.video import stills
 from oasis.errors import UserError
@@ -59,8 +59,11 @@ def upscale_video(
     Raises:
         UserError: If an input or option is invalid, or an existing file would be overwritten.
     """
-    check_arguments(locals())
-    path = files.existing_path(source)
+    COUNT.check(scale=scale, frames=frames)
+    SWITCH.check(lossless=lossless, overwrite=overwrite, key_frames=key_frames)
+    PATH.check(out=out)
+    DEVICE.check(device=device)
+    path = files.existing_path(PATH.checked("source", source))
     paths = [path] if out is None else [path, Path(out)]
     network = model
     if network is None:

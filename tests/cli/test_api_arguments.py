@@ -1,5 +1,6 @@
 """The Python API refuses what the command line refuses, by name and before it writes anything."""
 
+import pickle
 from pathlib import Path
 
 import numpy as np
@@ -7,8 +8,9 @@ import pytest
 import torch
 
 import oasis
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import COUNT, DEVICE, SWITCH, OptionError
 from oasis.errors import UserError
+from oasis.redundancy.options import Options, Tolerance, Workload
 
 CLIP = np.zeros((2, 16, 16, 3), np.uint8)
 CALLS = {
@@ -63,7 +65,14 @@ def test_bench_checks_its_paths_first(tmp_path: Path) -> None:
 
 
 def test_equivalent_types_are_accepted() -> None:
-    names = (name for name in ["channels"])
-    numbers = {"workers": np.int64(2), "max_drop": np.float32(0.1), "budget": 30, "size": torch.Size([64, 64])}
-    check_arguments(numbers | {"strict": 0, "cache": np.True_, "device": torch.device("cpu"), "axes": names})
-    assert list(names) == ["channels"]
+    assert Options(axes=(name for name in ["channels"]), seeds=np.int64(2)) == Options(axes=("channels",), seeds=2)
+    assert Workload(size=torch.Size([64, 64]), budget=30) == Workload(size=(64, 64), budget=30.0)
+    assert Tolerance(max_drop=np.float32(0.5)).max_drop == 0.5
+    SWITCH.check(strict=0, cache=np.True_)
+    DEVICE.check(device=torch.device("cpu"))
+
+
+def test_the_error_of_an_option_comes_back_from_a_worker() -> None:
+    with pytest.raises(OptionError) as caught:
+        COUNT.check(workers=0)
+    assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)

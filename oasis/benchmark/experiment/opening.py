@@ -7,12 +7,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from oasis.benchmark import options
 from oasis.benchmark.entries import MethodEntry
 from oasis.benchmark.experiment import folders, paths, variables
 from oasis.benchmark.experiment.file import NAME, read_experiment
 from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.request import BenchRequest
+from oasis.core import options
 from oasis.errors import UserError
 
 

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter
-from typing import Any, NamedTuple, Self, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from oasis.core.runs.formatting import counted
 from oasis.profiling.record import Basis
@@ -31,6 +31,8 @@ SIGNS = {
     BUSY: "Timed on a busy machine",
 }
 """The marks in cells, and their meanings. That of `DOUBTFUL` is in each cell's `doubts`."""
+CITATION = r"([A-Za-z0-9_:./+-]+(,[A-Za-z0-9_:./+-]+)*)?"
+"""BibTeX keys, which can hold no LaTeX."""
 CAPTION_SENTENCES = 4
 NOT_SCORED = "not scored"
 GAPS = {"time": "not timed", "flops": "not counted", "memory": "not counted", "parameters": "unknown"}
@@ -228,7 +230,7 @@ class BoardTable:
         lines = self.lines_by_key().items()
         return [(column, {key: line.cells[i] for key, line in lines}) for i, column in enumerate(self.columns)]
 
-    def filled_with(self, lines: Mapping[Any, Line], columns: Sequence[ColumnWithCells]) -> Self:
+    def filled_with(self, lines: Mapping[Any, Line], columns: Sequence[ColumnWithCells]) -> "BoardTable":
         """Return the table with these methods and columns. A measured method that lacks a cell gets one of `GAPS`."""
         filled = []
         for key, line in lines.items():

@@ -25,8 +25,6 @@ COLUMN_POINTS, PAGE_POINTS = 229, 490
 """The widths of one column and of both, in the common styles of conferences."""
 MAX_LINES = 50
 """The most lines of text in one float."""
-CITATION = r"([A-Za-z0-9_:./+-]+(,[A-Za-z0-9_:./+-]+)*)?"
-"""BibTeX keys, which can hold no LaTeX."""
 _FONT_SIZES = {9: "small", 8: "footnotesize", 7: "scriptsize"}
 _SCALED_POINTS = round(1.15 * PAGE_POINTS)
 """A width from which the smallest font is scaled down to 6 points."""

@@ -11,6 +11,7 @@ from typing import Any
 
 from oasis.benchmark.leaderboard import datasets
 from oasis.benchmark.leaderboard.cells import (
+    CITATION,
     COSTS,
     NOT_SIGNIFICANT,
     REPORTED,
@@ -22,7 +23,6 @@ from oasis.benchmark.leaderboard.cells import (
     with_ranks,
 )
 from oasis.benchmark.leaderboard.columns import family, metrics_named, position
-from oasis.benchmark.leaderboard.latex_table import CITATION
 from oasis.core.files import records
 from oasis.core.files.cells import csv_of_rows
 from oasis.errors import UserError

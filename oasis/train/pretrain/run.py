@@ -9,7 +9,7 @@ import torch
 
 from oasis.core import files
 from oasis.core.files.backups import keeping_replaced
-from oasis.core.runs.arguments import check_arguments
+from oasis.core.options import WHOLE
 from oasis.core.runs.store import Store
 from oasis.model import tensors
 from oasis.model.configs import WAN_SMALL
@@ -33,7 +33,7 @@ class PretrainingRequest:
     seed: int = 2026
 
     def __post_init__(self) -> None:
-        check_arguments({"seed": self.seed}, as_options=True)
+        WHOLE.check(seed=self.seed)
 
 
 def pretrain(request: PretrainingRequest, out: Path) -> list[Path]:
