@@ -328,7 +328,7 @@ def unclipped(monkeypatch):
 @pytest.fixture
 def only_tables(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a benchmark write the tables of its run, but no leaderboard and no figures."""
-    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
 
 

@@ -1,6 +1,6 @@
 """Benchmark harness: run VSR methods on test sets and compare their quality and cost (`oasis bench`).
 
-Start at `runner`, which takes a `request` through these subpackages to a `result`:
+Start at `runner`, whose `steps` take a `request` through these subpackages to a `result`:
 
 1. `experiment` fills the request from a file and the given options, and stores it with the results.
 2. `datasets` finds the test sets, and derives their files.

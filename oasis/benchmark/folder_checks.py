@@ -7,7 +7,7 @@ from pathlib import Path
 
 from oasis.benchmark.datasets.inputs import SCRATCH
 from oasis.core import files
-from oasis.core.files.legacy import first_lines, visible_names
+from oasis.core.files import first_lines, visible_names
 from oasis.core.files.manifest import is_owned
 from oasis.core.runs.store import CHECKSUM
 
@@ -16,8 +16,6 @@ WORK_ENTRIES = (
     *("pictures", "scores", "sets", "speeds.json", "times"),
 )
 """Glob patterns of everything that a benchmark keeps in its work folder, in any version, apart from hidden files."""
-FEATURES = ".oasis-features"
-"""The subfolder of the work folder in which a killed run of 0.6.1 may have left gigabytes of features."""
 _OF_EXPERIMENT = ("experiment.yaml", "routings", "reported.csv")
 """What a folder has if only the experiment was shared. A run keeps any of them that it replaces."""
 _WORK_MARKER, _OUTPUT_MARKER = ".oasis-bench-work", ".oasis-bench-out"
@@ -52,16 +50,11 @@ def using_folders(out: Path, work: Path) -> Iterator[None]:
     with files.locked_folder(out), contextlib.nullcontext() if is_one else files.locked_folder(work):
         (out / _OUTPUT_MARKER).touch()
         (work / _WORK_MARKER).touch()
-        _remove_temporary_files(work)  # those of a killed run
+        shutil.rmtree(work / SCRATCH, ignore_errors=True)  # that of a killed run
         try:
             yield
         finally:
-            _remove_temporary_files(work)
-
-
-def _remove_temporary_files(work: Path) -> None:
-    for name in (FEATURES, SCRATCH):
-        shutil.rmtree(work / name, ignore_errors=True)
+            shutil.rmtree(work / SCRATCH, ignore_errors=True)
 
 
 def _at_risk_in_output(out: Path) -> list[Path]:

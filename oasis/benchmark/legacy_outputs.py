@@ -2,10 +2,14 @@
 
 import contextlib
 import json
-from dataclasses import asdict
+import os
+import shutil
+from collections.abc import Sequence
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
@@ -14,14 +18,49 @@ from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.scores import CheckedScores, uncorrected
 from oasis.benchmark.store import legacy
 from oasis.benchmark.store.clip_hashes import hash_if_readable
-from oasis.benchmark.store.output_files import VERSIONS, keep_output
+from oasis.benchmark.store.output_files import VERSIONS, OutputVersions, keep_output
 from oasis.benchmark.store.records import OutputRecord
+from oasis.core import files, runs
+from oasis.core.files.tables import Score
 from oasis.core.provenance import code_version
 from oasis.data.outputs import record_path
 from oasis.data.video.source import has_high_bit_depth
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.upscaling.job import RECORD
+
+
+def upgrade_folders(out: Path, work: Path) -> None:
+    """Bring the output folder and the work folder of any release into their present form."""
+    shutil.rmtree(work / ".oasis-features", ignore_errors=True)  # a killed run of 0.6.1 may have left gigabytes
+    if provisional := [*out.glob("results/measured/*+provisional.csv"), *out.glob("frames/*+provisional")]:
+        files.set_aside(out, provisional)  # the scores of the first frames, from an interrupted run
+    for link in [*work.glob("outputs/[!.]*/*/*"), *work.glob("first-*/outputs/[!.]*/*/*")]:
+        if link.is_symlink() and link.readlink().parent.name == VERSIONS:
+            _replace_link(link, work)
+
+
+def _replace_link(link: Path, work: Path) -> None:
+    """Turn a link to an output into an ordinary file. The version stays where it is."""
+    parts = link.readlink().parts  # a renamed method has links to the versions of its first name
+    version = (link.parents[1] if parts[0] == os.pardir else link.parent).joinpath(*parts[-3:])
+    link.unlink()
+    if version.exists():
+        OutputVersions(work, link.with_suffix("")).make_current(version, version)
+
+
+def current_conditions(stated: Conditions) -> Conditions:
+    """Return the conditions of a score file, without the seed that once followed the hash of its clips."""
+    return replace(stated, material=stated.material.partition(" ")[0])
+
+
+def is_proved(method: Method, align: str, scores: Sequence[Score], stated: Conditions) -> bool:
+    """Return whether the scores of an unlabelled name are those of a method. Finished outputs have no costs to mix."""
+    if not method.gets_input:
+        return stated.seconds is None
+    metrics = list(dict.fromkeys(score.measure for score in scores))
+    hashes = {runs.hash_of_values(method=method.legacy_identity, measures=metrics, align=one) for one in ("", align)}
+    return stated.made_by in hashes and stated.protocol == str(method.protocol)
 
 
 def adopt_legacy_results(row: BenchRow) -> None:
@@ -45,17 +84,17 @@ def adopt_legacy_output(method: Method, clip: BenchClip) -> MethodOutput | None:
     path = label.parent / stored.get("path", f"{clip.stem}.mkv")
     if not method.gets_input or path.is_symlink():
         return None
-    is_proved = stored.get("of") == [method.legacy_identity, hash_if_readable(clip.lq)] and _has_protocol(
+    is_known = stored.get("of") == [method.legacy_identity, hash_if_readable(clip.lq)] and _has_protocol(
         stored, method, clip
     )
     if isinstance(method, NetworkMethod) and method.legacy_identity and "of" not in stored and path.exists():
         stored |= upscale_record(method.loaded, method.protocol, clip, path) or {}
-        is_proved = "path" in stored
+        is_known = "path" in stored
     if path.exists():
         path = keep_output(path, label, label.parent / VERSIONS)[0]
     with contextlib.suppress(OSError):
         label.rmdir()  # a command's output was inside it
-    if not is_proved:
+    if not is_known:
         return None
     record = OutputRecord(
         path=str(path.relative_to(clip.store.work)),

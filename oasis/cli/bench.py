@@ -124,7 +124,7 @@ def _run(request: BenchRequest, started: float, *, is_dry: bool) -> int:
     names = ("index.html",) if request.sample else ("table.tex", "ablation.md", "leaderboard.md", "index.html")
     paths = [*(result.out / name for name in names if (result.out / name).exists()), *result.figures]
     print(answer := "\n".join([f"\n{result}\n", *map(str, paths)]))
-    if result.complete and bench.has_only_read_files:
+    if result.complete and bench.setup.has_only_read_files:
         repetition.store(answer)
     if not (request.data or request.sets or request.sample):
         print(

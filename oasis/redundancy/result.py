@@ -15,7 +15,6 @@ import torch
 from torch import nn
 
 from oasis.core import files
-from oasis.core.files.legacy import visible_names
 from oasis.core.files.manifest import ALL, keeping_edits
 from oasis.core.options import WHOLE
 from oasis.core.runs.formatting import counted
@@ -366,7 +365,7 @@ class RedundancyReport:
 def check_folder(folder: Path) -> None:
     """Raise UserError unless a folder is new, empty, or from an earlier analysis."""
     files.check_file_or_folder(folder, folder=True)
-    if visible_names(folder) - {"work"} and not (folder / RECORD).is_file():
+    if files.visible_names(folder) - {"work"} and not (folder / RECORD).is_file():
         raise UserError(f"{folder} holds files that are not from a redundancy analysis; name a new or empty folder")
 
 

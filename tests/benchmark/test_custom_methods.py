@@ -183,7 +183,7 @@ def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None
 
 @pytest.mark.slow
 def test_estimates_come_first_and_a_stopped_run_resumes(empty_folder: None, monkeypatch) -> None:
-    monkeypatch.setattr("oasis.benchmark.runner.PUBLISHING_SECONDS", 0)  # as in a long run
+    monkeypatch.setattr("oasis.benchmark.steps.publishing.PUBLISHING_SECONDS", 0)  # as in a long run
     monkeypatch.setattr("oasis.benchmark.planning.plan._is_scored_with_others", lambda *_: False)  # as slow methods
     gt = clip(16)
     save(Path("SETS/REDS4/GT/011"), gt)

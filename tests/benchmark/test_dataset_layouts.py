@@ -59,7 +59,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.runner.Bench._measure_costs", lambda *_: None)
+    monkeypatch.setattr("oasis.benchmark.steps.scoring.Scorer.measure_costs", lambda *_: None)
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
 
 
@@ -148,7 +148,7 @@ def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -
 @pytest.mark.sampled(6)
 def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypatch: pytest.MonkeyPatch) -> None:
     if len(downloads) == 1:  # the pages take most of the time; the groups write them for every layout
-        monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+        monkeypatch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
     for download in downloads:
         download.unpack(Path("data"))
     add = Tabulation.add

@@ -23,6 +23,7 @@ from oasis.benchmark.leaderboard.cells import UNDECIDED
 from oasis.benchmark.methods import inference
 from oasis.benchmark.planning import plan_summary
 from oasis.benchmark.request import BenchRequest, format_budget
+from oasis.benchmark.steps import publishing, run_plan, scoring
 from oasis.cli import main
 from oasis.core.files import tables
 from oasis.data.video.reading import read_clip
@@ -241,9 +242,10 @@ def clock(monkeypatch):
     """A clock that only the models advance."""
     clock = SimpleNamespace(now=time.monotonic())
     fake = SimpleNamespace(**vars(time) | dict.fromkeys(("monotonic", "perf_counter"), lambda: clock.now))
-    for module in (execution, runner, sampling, "oasis.benchmark.costs.jobs", "oasis.benchmark.methods.inference"):
+    steps = (runner, publishing, run_plan, scoring)
+    for module in (*steps, execution, sampling, "oasis.benchmark.costs.jobs", "oasis.benchmark.methods.inference"):
         monkeypatch.setattr(f"{getattr(module, '__name__', module)}.time", fake)
-    monkeypatch.setattr(runner, "PUBLISHING_SECONDS", 1e9)
+    monkeypatch.setattr(publishing, "PUBLISHING_SECONDS", 1e9)
     clock.taking = lambda seconds: lambda count: setattr(clock, "now", clock.now + seconds * count)
     return clock
 

@@ -37,7 +37,7 @@ def clips(tmp_path, monkeypatch):
         write_clip(f"clips/{name}", mini_models.moving(3, 64, 64, seed=seed), 25)
     Path("net.py").write_text(NET)
     Path("metric.py").write_text(METRIC)
-    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
     exclusive_gpus._compute_modes.cache_clear()
     yield
     exclusive_gpus._compute_modes.cache_clear()

@@ -232,7 +232,7 @@ def test_an_output_that_loses_its_job_fails_only_its_own_row(monkeypatch):
 def test_only_a_long_run_starts_with_estimates(is_long, monkeypatch, capsys):
     monkeypatch.setattr("oasis.benchmark.datasets.inputs.PreparedDataset.is_long", True)
     if is_long:
-        monkeypatch.setattr("oasis.benchmark.runner.FIRST_LOOK", 100)
+        monkeypatch.setattr("oasis.benchmark.steps.scoring.FIRST_LOOK", 100)
     scores(run(supply_outputs("one", "two")))
     assert ("The estimates after" in capsys.readouterr().err) == is_long
 

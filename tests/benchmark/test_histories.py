@@ -291,7 +291,7 @@ def full_length(kind):
 def test_any_history_gives_the_table_of_a_fresh_folder(kind, length, tmp_path, monkeypatch, record_property):
     monkeypatch.chdir(tmp_path)
     use_cost_size(monkeypatch, "2x180x320" if kind in ("file", "function") else "2x8x8")
-    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     steps = []
     machine = machine_of(kind, tmp_path, steps)

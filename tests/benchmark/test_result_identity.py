@@ -51,7 +51,7 @@ run = partial(oasis.bench, data="clips", metrics="psnr@rgb", timing=False, versi
 def gt(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     use_cost_size(monkeypatch, "2x180x320")
-    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     clips = {name: mini_models.moving(FRAMES, 64, 64, seed=seed) for seed, name in enumerate("ab")}
     Path("clips").mkdir()

@@ -61,10 +61,10 @@ INPUTS = ("clip", "code", "weights", "variable", "package")
 SECRET = "made-up-value"
 WITHOUT_FIGURES = """
 import sys
-from oasis.benchmark import runner
+from oasis.benchmark.steps import publishing
 from oasis.benchmark.paper import figures
 from oasis.cli import main
-runner.write_leaderboard = lambda *_: []
+publishing.write_leaderboard = lambda *_: []
 figures.write_figures = lambda *_: []
 sys.exit(main(sys.argv[1:]))
 """

@@ -19,6 +19,7 @@ from messages import raises_about
 
 import oasis
 from oasis.benchmark import progress
+from oasis.benchmark.legacy_outputs import upgrade_folders
 from oasis.benchmark.methods import inference
 from oasis.benchmark.store import legacy
 from oasis.benchmark.store.records import OutputRecord
@@ -37,7 +38,7 @@ INFERENCE = "benchmark/methods/inference.py"
 def clips(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     use_cost_size(monkeypatch, "2x8x8")
-    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     Path("clips").mkdir()
     for seed, (name, frames) in enumerate({"a": 2, "b": 3}.items()):
@@ -172,3 +173,13 @@ def test_a_silent_step_keeps_saying_what_it_does(monkeypatch):
         wait = partial(heard.acquire, timeout=60)
         while sum("reading" in line for line in lines) < 2:
             assert wait()
+
+
+def test_what_an_interrupted_run_of_an_earlier_release_left_is_cleared(tmp_path):
+    provisional = ["results/measured/mine-clips+provisional.csv", "frames/clips+provisional/a/mine.png"]
+    for name in (*provisional, "results/measured/mine-clips.csv", "work/.oasis-features/a.pt"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    upgrade_folders(tmp_path, tmp_path / "work")
+    left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
+    assert left == {"results/measured/mine-clips.csv", *(f"replaced-1/{name}" for name in provisional)}

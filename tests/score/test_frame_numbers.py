@@ -154,7 +154,7 @@ def test_only_stored_scores_that_took_positions_for_numbers_are_computed_again(t
 @pytest.mark.usefixtures("only_tables")
 def test_the_benchmark_keeps_the_numbers_of_a_datasets_frames(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.runner.Bench._measure_costs", lambda *_: None)
+    monkeypatch.setattr("oasis.benchmark.steps.scoring.Scorer.measure_costs", lambda *_: None)
     three = KEPT["three"]
     layouts = {"generated": (three, None), "both": (three, three), "input": (ALL, three), "truth": (three, ALL)}
     for name, (gt, lq) in (layouts | {"real": (None, three)}).items():

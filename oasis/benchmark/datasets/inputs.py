@@ -326,7 +326,7 @@ def first_frames(path: Path, count: int, target: Path, matrix: int | None = None
 
 
 def _depth_mark(path: Path) -> str:
-    """Return a suffix for cache keys, because earlier versions made 8-bit copies of deeper clips."""
+    """Return a suffix for the cache keys of copies that keep more than 8 bits."""
     return " high bit depth" if has_high_bit_depth(path) else ""
 
 

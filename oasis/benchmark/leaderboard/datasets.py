@@ -17,8 +17,6 @@ MAIN_DATASETS = ("vid4", *CORE_DATASETS)
 """The datasets that the first page starts with, even if only a part of them was measured."""
 ESTIMATES = "+estimates"
 """What a report adds to the dataset of sampled scores, which never share a table with exact or published ones."""
-PROVISIONAL = "+provisional"
-"""The suffix under which earlier versions stored the scores of the first frames."""
 _INPUTS = {
     "bi": "BI",
     "bd": "BD",
@@ -43,7 +41,7 @@ def card_of(dataset: str) -> DatasetCard | None:
 def dataset_name(dataset: str) -> str:
     """Return a dataset's name without its input and suffix: reds4 for reds4-bi+estimates."""
     card = card_of(dataset)
-    return cards.ground_truth_name(card.name) if card else _without_suffix(dataset)
+    return cards.ground_truth_name(card.name) if card else dataset.removesuffix(ESTIMATES)
 
 
 def input_name(dataset: str) -> str:
@@ -84,13 +82,9 @@ def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
         card is not None and card.task == "built-in",
         MAIN_DATASETS.index(name) if name in MAIN_DATASETS else len(MAIN_DATASETS),
         known.index(card.name) if card else len(known),
-        _without_suffix(dataset),
-        dataset == _without_suffix(dataset),
+        dataset.removesuffix(ESTIMATES),
+        dataset == dataset.removesuffix(ESTIMATES),
     )
-
-
-def _without_suffix(dataset: str) -> str:
-    return dataset.removesuffix(PROVISIONAL).removesuffix(ESTIMATES)
 
 
 def canonical_name(dataset: str) -> str:
@@ -102,7 +96,7 @@ def canonical_name(dataset: str) -> str:
 def is_named(dataset: str, text: str) -> bool:
     """Return whether a text names a dataset: by its name, an alias, or its title as a table prints it."""
     card = card_of(dataset)
-    names = (_without_suffix(dataset), dataset_name(dataset), title(dataset), card.title if card else "")
+    names = (dataset.removesuffix(ESTIMATES), dataset_name(dataset), title(dataset), card.title if card else "")
     plain = text.strip().removesuffix("*")  # the user's own dataset has the `file_name` of its folder
     return not {canonical_name(plain).casefold(), file_name(plain).casefold()}.isdisjoint(map(str.casefold, names))
 
@@ -111,8 +105,8 @@ def title(dataset: str) -> str:
     """Return the title of a dataset with its input: "Vid4 (BI)". Without a card, see `ScoredDataset.title`."""
     card = card_of(dataset)
     if card is None:
-        name = _without_suffix(dataset)
-        words = name.split("-")[:-1]  # earlier versions stored only my-clips-4b1d5feb, whose hash can confirm a guess
+        name = dataset.removesuffix(ESTIMATES)
+        words = name.split("-")[:-1]  # my-clips-4b1d5feb ends in the hash of its title, which confirms a guess
         gaps = itertools.islice(itertools.product(" -", repeat=len(words)), 256)
         guesses = ("".join(map(str.__add__, words, between))[:-1] for between in gaps)
         return next((guess for guess in guesses if file_name(guess) == name), name)

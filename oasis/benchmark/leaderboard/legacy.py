@@ -15,6 +15,8 @@ from oasis.benchmark.leaderboard import datasets
 from oasis.benchmark.leaderboard.conditions import FIELD, Conditions
 from oasis.profiling.record import COUNTED, CostRecord, Quantity
 
+DEMONSTRATION = "oasis-tiny-trained-routed"
+"""The one demonstration model whose card did not say so."""
 _FRAME = "x180x320"
 _OF_COSTS = re.compile(
     "^The FLOPs of | has (no |the )?(parameters|FLOPs|time|a model)| saves nothing by| was timed on clip"

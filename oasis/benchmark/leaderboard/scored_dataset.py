@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 
 import pandas as pd
 
-from oasis.benchmark.leaderboard import captions, columns, datasets
+from oasis.benchmark.leaderboard import captions, columns, datasets, legacy
 from oasis.benchmark.leaderboard.captions import IS_MISSING, finding_in, shortened
 from oasis.benchmark.leaderboard.cells import (
     COSTS,
@@ -55,11 +55,11 @@ def badness(value: float, metric: str) -> float:
 def is_demonstration(card: MethodCard, stated: Conditions) -> bool:
     """Return whether scores are those of a packaged demonstration model, or of a reduced copy of one.
 
-    Score files of earlier versions and of `oasis score` lack the weights, so there the card decides.
+    Where a score file lacks the weights, as those of `oasis score` do, the card decides.
     """
     if stated.weights:
         return (stated.original_weights or stated.weights).startswith(DEMONSTRATION_WEIGHTS)
-    return card.kind == "ours" and (card.note.startswith("A demonstration") or card.name == "oasis-tiny-trained-routed")
+    return card.kind == "ours" and (card.note.startswith("A demonstration") or card.name == legacy.DEMONSTRATION)
 
 
 @dataclass

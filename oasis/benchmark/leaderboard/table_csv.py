@@ -109,10 +109,7 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
     notes = [f"{clip}: {reason}" for clip, reason in zip(scored["clip"], scored["reason"], strict=True) if reason]
     metric, _, protocol = first["measure"].partition("@")
     values = registry.find(first["measure"]).folded(scored["value"])
-    if len(scored) == expected:
-        status = "provisional" if first["dataset"].endswith(datasets.PROVISIONAL) else "ok"
-    else:
-        status = "incomplete" if len(scored) else first["status"]
+    status = "ok" if len(scored) == expected else "incomplete" if len(scored) else first["status"]
     return {
         "set": datasets.dataset_name(first["dataset"]),
         "input": datasets.input_name(first["dataset"]),

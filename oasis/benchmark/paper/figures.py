@@ -52,7 +52,7 @@ def write_figures(paper: Paper, ablations: Sequence[Ablation], cutter: Cutter) -
             twin = paths_by_key.get(key)  # as the comparison of a single region
             written += drawn_once(cutter.out, name, key, partial(_save, draw, folder / f"{name}.pdf", twin))
             paths_by_key[key] = written[-1]
-    patterns = (*_PLOTS, *_PICTURES) if record.entries else _PLOTS  # earlier versions recorded no clips to draw from
+    patterns = (*_PLOTS, *_PICTURES) if record.entries else _PLOTS  # without entries, it has no clips to draw from
     for path in {path for pattern in patterns for path in folder.glob(pattern)}.difference(written):
         if plotting.is_oasis_figure(path):
             path.unlink()

@@ -2,13 +2,10 @@
 
 import contextlib
 import os
-from collections.abc import Sequence
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from oasis.core import runs
-from oasis.core.files.tables import Score
 from oasis.core.runs.store import Store
 
 CODE_PART = "the code of OASIS"
@@ -35,12 +32,6 @@ def has_size_and_time(path: str, state: str) -> bool:
         status = os.stat(path)
         return state == f"{status.st_size} {status.st_mtime_ns}"
     return False
-
-
-def made_by(identity: str | None, scores: Sequence[Score], align: str) -> str:
-    """Return the hash that a file of these scores has if the method with this legacy identity made them."""
-    metrics = list(dict.fromkeys(score.measure for score in scores))
-    return runs.hash_of_values(method=identity, measures=metrics, align=align)
 
 
 def output_record(folder: Path, stem: str) -> dict[str, Any]:

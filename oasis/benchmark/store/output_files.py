@@ -2,7 +2,7 @@
 
     outputs/SET/NAME/CLIP.mkv                   the current output, an ordinary file
     outputs/.versions/SET/NAME/CLIP-HASH.mkv    the last versions; the current one is a hard link to one of them
-    outputs/SET/NAME/.versions/CLIP-HASH.mkv    what earlier releases stored, which only --delete-outputs deletes
+    outputs/SET/NAME/.versions/CLIP-HASH.mkv    adopted versions, which only --delete-outputs deletes
 
 An output is a video or a folder of frames. Its `label` is the first of these paths without a suffix.
 """
@@ -32,7 +32,7 @@ def versions_folder(label: Path) -> Path:
 
 
 def delete_superseded(version: Path) -> None:
-    """Delete a version that is no longer needed, unless an earlier release has stored it."""
+    """Delete a version that is no longer needed, if it is in a `versions_folder`."""
     if version.parents[2].name == VERSIONS:
         delete_output(version)
 
@@ -126,27 +126,13 @@ class OutputVersions:
         for path in (self.label, *self.label.parent.glob(f"{self.label.name}.*")):
             if path == other_than or path.suffix == ".log":
                 continue
-            if _is_link_to_version(path) or (path.exists() and not path.is_symlink() and self._is_version(path)):
+            if path.exists() and not path.is_symlink() and self._is_version(path):
                 yield path
 
     def _is_version(self, path: Path) -> bool:
         versions = [*self._histories().get(self._name, []), *self._stored_files(self.label.parent / VERSIONS)]
         same_kind = (version for version in versions if version.suffix == path.suffix)
         return hash_if_readable(path)[:_DIGITS] in map(_hash_in_name, same_kind)
-
-
-def replace_symbolic_links(work: Path) -> None:
-    """Turn the links to outputs that an earlier release made into ordinary files. The versions stay where they are."""
-    for pattern in ("outputs/[!.]*/*/*", "first-*/outputs/[!.]*/*/*"):
-        for link in filter(_is_link_to_version, list(work.glob(pattern))):
-            parts = link.readlink().parts  # a renamed method has links to the versions of its first name
-            version = (link.parents[1] if parts[0] == os.pardir else link.parent).joinpath(*parts[-3:])
-            stored = version if version.exists() else None
-            OutputVersions(work, link.with_suffix("")).make_current(stored, stored)
-
-
-def _is_link_to_version(path: Path) -> bool:
-    return path.is_symlink() and path.readlink().parent.name == VERSIONS
 
 
 def _hash_in_name(version: Path) -> str:

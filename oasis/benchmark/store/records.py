@@ -33,10 +33,10 @@ class OutputRecord(ResultRecord):
         is_lossy: Whether a command compressed it lossily.
         code: The version of the code of OASIS that made it, for `oasis.core.provenance.code_version`.
         is_confirmed: Whether other code made it, which gave the same pixels in a check of other clips.
-        edited: The files of the method that changed while it ran. Only earlier versions stored such an output.
+        edited: The files of the method that changed while it ran. Such an output is never reused.
         files: The states of its `dependencies`, other than those in a model's identity. A command's files are named
             from its folder.
-        has_environment: Whether variables and packages were observed, which versions before 0.7.0 did not do.
+        has_environment: Whether variables and packages were observed.
         is_observed: Whether the command's use of files could be observed.
     """
 

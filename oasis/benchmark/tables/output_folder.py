@@ -8,20 +8,20 @@ import re
 import shutil
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import yaml
 
+from oasis.benchmark import legacy_outputs
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.conditions import Conditions
-from oasis.benchmark.leaderboard.datasets import ESTIMATES, PROVISIONAL
+from oasis.benchmark.leaderboard.datasets import ESTIMATES
 from oasis.benchmark.leaderboard.site import SLICE
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.planning.scores import Scored
 from oasis.benchmark.progress import logger
-from oasis.benchmark.store import legacy
 from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.files.redaction import clean_text
@@ -38,10 +38,6 @@ class _ScoreFile(NamedTuple):
     scores: Sequence[tables.Score]
     fingerprint: dict[str, Any]
     stated: Conditions
-
-    @property
-    def material(self) -> str:
-        return self.stated.material.partition(" ")[0]  # earlier versions added the seed
 
 
 @dataclass
@@ -90,15 +86,16 @@ class ResultsFolder:
             self._drop_costs(name)
             self.label(name, code={dataset: keys for dataset, keys in code.items() if dataset not in changed})
 
-    def claim(self, method: Method, aligns: Collection[str]) -> None:
-        """Give a name to a method, and set aside what another version exported. `aligns` may prove legacy scores."""
+    def claim(self, method: Method, align: str) -> None:
+        """Give a name to a method, and set aside what another version of it exported."""
         name = method.name
         if (identity := self._labels.get(name, {}).get("identity")) == method.identity:
             return
         exported = self._exported(name)
         # A command's identity grows with its first call, so the label of an interrupted run may lag behind its scores.
         others = {path: file for path, file in exported.items() if not file.stated.made_by.startswith(method.identity)}
-        stale = [path for path, file in others.items() if identity or not _is_proved(file, method, aligns)]
+        is_proved = partial(legacy_outputs.is_proved, method, align)
+        stale = [path for path, file in others.items() if identity or not is_proved(file.scores, file.stated)]
         if stale:
             self._set_aside_scores(
                 name, stale, "another version" if identity else "a version that cannot be identified"
@@ -119,7 +116,7 @@ class ResultsFolder:
         return {path: file for path, file in found if file.fingerprint["method"] == name and file.stated.made_by}
 
     def _set_aside_scores(self, name: str, paths: Sequence[Path], origin: str) -> None:
-        """Set aside some score files of a name. Their previews would pile up, so only earlier releases keep theirs."""
+        """Set aside some score files of a name. The previews of a labelled name are deleted, or they would pile up."""
         folders = {
             self.frames_folder(self._files[path].fingerprint["dataset"], self._files[path].kind) for path in paths
         }
@@ -137,7 +134,8 @@ class ResultsFolder:
         for kind in (tables.Score, tables.Estimate):
             for path in sorted(self.scores_path("", "", kind).parent.glob("[!.]*.csv")):
                 scores, fingerprint = tables.read_rows(path, kind)
-                found[path] = _ScoreFile(kind, scores, fingerprint, Conditions.of_fingerprint(fingerprint, path))
+                stated = legacy_outputs.current_conditions(Conditions.of_fingerprint(fingerprint, path))
+                found[path] = _ScoreFile(kind, scores, fingerprint, stated)
         return found
 
     def _files_of(self, dataset: str, kind: type[tables.Score]) -> dict[Path, _ScoreFile]:
@@ -169,7 +167,7 @@ class ResultsFolder:
     def _set_aside_outdated(self, method: str, dataset: str, now: Conditions, kind: type[tables.Score]) -> None:
         """Set aside the rows of a table that have other clips, and the method's scores of other output files."""
         table = self._files_of(dataset, kind)
-        if other_clips := [path for path, file in table.items() if file.material not in ("", now.material)]:
+        if other_clips := [path for path, file in table.items() if file.stated.material not in ("", now.material)]:
             frames = self.frames_folder(dataset, kind).glob("*/*.png")
             self._set_aside([*other_clips, *frames], f"scores of different clips or frames of {dataset}")
         for path in (self.scores_path(method, dataset, either) for either in (tables.Score, tables.Estimate)):
@@ -209,7 +207,7 @@ class ResultsFolder:
         for method in methods:
             path = self.scores_path(method, dataset, tables.Estimate)
             self.written.pop(path, None)
-            if (file := self._files.get(path)) and file.material == content:
+            if (file := self._files.get(path)) and file.stated.material == content:
                 exact = set(map(sampled_name, self.written.get(self.scores_path(method, dataset), ())))
                 if others := [score for score in file.scores if score.measure not in exact]:
                     self._write(path, file._replace(scores=others))
@@ -218,14 +216,6 @@ class ResultsFolder:
                     path.unlink()
         if not self._files_of(dataset, tables.Estimate):
             shutil.rmtree(self.frames_folder(dataset, tables.Estimate), ignore_errors=True)
-        self.drop_provisional(dataset)
-
-    def drop_provisional(self, dataset: str) -> None:
-        """Remove the table of the first frames that an interrupted run of an earlier version has left."""
-        for path in self._files_of(dataset + PROVISIONAL, tables.Score):
-            del self._files[path]
-            path.unlink()
-        shutil.rmtree(self.frames_folder(dataset + PROVISIONAL), ignore_errors=True)
 
     @cached_property
     def _cards(self) -> dict[str, MethodCard]:
@@ -287,14 +277,6 @@ def _shareable(message: str) -> str:
 
 def _values(scores: Sequence[tables.Score]) -> set[tuple[str, str, float]]:
     return {(score.clip, score.measure, score.value) for score in scores if score.value is not None}
-
-
-def _is_proved(file: _ScoreFile, method: Method, aligns: Collection[str]) -> bool:
-    """Return whether the scores of an unlabelled name are those of a method. Finished outputs have no costs to mix."""
-    if not method.gets_input:
-        return file.stated.seconds is None
-    hashes = {legacy.made_by(method.legacy_identity, file.scores, align) for align in aligns}
-    return file.stated.made_by in hashes and file.stated.protocol == str(method.protocol)
 
 
 def _weights_of_fidelity(path: Path) -> str | None:

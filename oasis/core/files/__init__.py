@@ -255,6 +255,20 @@ def _holds_something(path: Path) -> bool:
     return os.path.exists(path) and (not path.is_dir() or any(path.glob("[!.]*")))
 
 
+def first_lines(path: Path, count: int = 1) -> str:
+    """Return the first lines of a text file, or "" if it cannot be read."""
+    try:
+        with path.open(encoding="utf-8-sig", errors="replace") as file:
+            return "".join(itertools.islice(file, count))
+    except OSError:
+        return ""
+
+
+def visible_names(folder: Path) -> set[str]:
+    """Return the names in a folder, except for hidden ones."""
+    return {path.name for path in folder.glob("[!.]*")}
+
+
 def _device_and_inode(path: Path) -> tuple[int, int]:
     # Identifies a file across all its names and links.
     status = path.stat()

@@ -1,10 +1,10 @@
-"""Recognise the result folders that have no manifest: those of earlier releases, and copies without hidden files."""
+"""Recognise the tables of earlier releases, and result folders without a manifest: theirs, and plain copies."""
 
-import itertools
+import csv
 from collections.abc import Iterable
 from pathlib import Path
 
-from oasis.core.files import cells
+from oasis.core.files import cells, first_lines, visible_names
 
 _MARKS = {
     "profile": ("profiles.csv",),
@@ -58,15 +58,9 @@ def _has_fingerprint(table: Path) -> bool:
     return has_own_column or header.startswith("# {") or header.endswith(f",{cells.FINGERPRINT}")
 
 
-def first_lines(path: Path, count: int = 1) -> str:
-    """Return the first lines of a text file, or "" if it cannot be read."""
-    try:
-        with path.open(encoding="utf-8-sig", errors="replace") as file:
-            return "".join(itertools.islice(file, count))
-    except OSError:
-        return ""
-
-
-def visible_names(folder: Path) -> set[str]:
-    """Return the names in a folder, except for hidden ones."""
-    return {path.name for path in folder.glob("[!.]*")}
+def fingerprint_above(lines: Iterable[str], separator: str = ",") -> str:
+    """Return the fingerprint in a comment above a header, or "". The cells of a table that has one are not escaped."""
+    comment = next((line for line in lines if line.startswith(("#", '"#'))), "")
+    if comment.startswith('"'):  # a spreadsheet took it for cells
+        comment = ",".join(next(csv.reader([comment], delimiter=separator)))
+    return comment.removeprefix("# ")

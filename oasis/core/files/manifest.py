@@ -29,7 +29,7 @@ def command_of(folder: Path) -> str | None:
 
 def _owners(folder: Path) -> list[str]:
     owner = _read_manifest(folder).get(_OWNER)
-    return [owner] if owner and legacy.visible_names(folder) else legacy.commands_in(folder)
+    return [owner] if owner and files.visible_names(folder) else legacy.commands_in(folder)
 
 
 def check_owner(folder: Path, command: str) -> None:

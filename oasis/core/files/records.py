@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal, NamedTuple, NoReturn, TypeVar, get_a
 
 import yaml
 
-from oasis.core.files import cells
+from oasis.core.files import cells, legacy
 from oasis.errors import UserError, one_line, prefixed
 
 try:  # several times as fast, where PyYAML was built with it
@@ -271,9 +271,8 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     known = [name for name in columns if name.casefold() in positions]
     if not columns.keys() - optional <= set(known):
         return TextTable(header, [], [])
-    # Earlier versions wrote the fingerprint as a comment above the header, and did not escape cells.
-    comment = _find_comment(above, separator)
-    read_cell: Callable[[str], str] = str if comment.startswith("# {") else cells.unescape_cell
+    comment = legacy.fingerprint_above(above, separator)
+    read_cell: Callable[[str], str] = str if comment.startswith("{") else cells.unescape_cell
     decimal = [index for index, name in enumerate(known) if columns[name] and separator != ","]
     result = TextTable(known, [], [])
     for number, row in rows:
@@ -283,16 +282,8 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
         result.lines.append(number)
         result.rows.append(texts)
     if cells.FINGERPRINT not in positions:
-        return result._replace(fingerprint=comment.removeprefix("# "))
+        return result._replace(fingerprint=comment)
     return _split_off_fingerprint(result)
-
-
-def _find_comment(lines: list[str], separator: str) -> str:
-    """Return the first line that begins with "#", "" if there is none."""
-    comment = next((line for line in lines if line.startswith(("#", '"#'))), "")
-    if comment.startswith('"'):  # a spreadsheet took it for cells
-        return ",".join(next(csv.reader([comment], delimiter=separator)))
-    return comment
 
 
 def _split_off_fingerprint(table: TextTable) -> TextTable:

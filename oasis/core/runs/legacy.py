@@ -1,8 +1,13 @@
-"""Find the settings of a run where version 0.1.0 stored them."""
+"""Read the settings of a run where version 0.1.0 stored them."""
 
+import json
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
-from oasis.core.files.legacy import first_lines
+from oasis.core import files
+from oasis.core.files import first_lines
+from oasis.core.runs.settings import read_matching
 
 SETTINGS_FILES = ("study.json", "request.json", "bench.json")
 """The files in which version 0.1.0 stored the settings of a run."""
@@ -23,3 +28,15 @@ def find_settings_file(path: Path) -> Path:
         beside.replace(f"{beside}.old")
     candidates = (*legacy, path, *(folder / name for name in SETTINGS_FILES))
     return next((candidate for candidate in candidates if candidate.is_file()), path)
+
+
+def upgrade_settings(path: Path, settings: Mapping[str, Any], as_stored: Mapping[str, Any] | None = None) -> None:
+    """Replace a legacy file by the run.json at `path`. `as_stored` are the settings under the names of 0.1.0.
+
+    Raises:
+        UserError: If the file has other settings. It then stays as it is.
+    """
+    if (found := find_settings_file(path)) != path:
+        read_matching(found, path.parent, as_stored or settings, key=None)
+        files.write_text(path, json.dumps({"settings": settings}, indent=1) + "\n")
+        found.replace(f"{found}.old")

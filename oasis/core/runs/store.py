@@ -8,7 +8,6 @@
 """
 
 import contextlib
-import itertools
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -21,14 +20,12 @@ from oasis.core import files
 from oasis.core.progress import logger
 from oasis.core.runs import dist, legacy
 from oasis.core.runs.executor import LostJob
+from oasis.core.runs.settings import read_matching
 from oasis.errors import UserError
 
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"
 """The key under which a record stores the hash of its other fields."""
-VERSIONS = ("oasis", "torch", "dependencies")
-"""Settings that change with an update. Such a change counts as one of the code."""
-_SHOWN_CHARACTERS = 40
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,13 +56,7 @@ class Store:
             yield self
 
     def check_settings(
-        self,
-        settings: Mapping[str, Any],
-        code: str = "",
-        *,
-        earlier_settings: Mapping[str, Any] | None = None,
-        results: Iterable[str] | None = None,
-        **notes: Any,
+        self, settings: Mapping[str, Any], code: str = "", *, results: Iterable[str] | None = None, **notes: Any
     ) -> None:
         """Record the settings and code of a new run, or check them against those of the run in the folder.
 
@@ -75,7 +66,6 @@ class Store:
             settings: Everything that the results depend on, as JSON-serialisable values.
             code: The version of the code that computes the results; none for a run that may resume after an update,
                 such as a training.
-            earlier_settings: The same settings under the names that they had in version 0.1.0.
             results: The names of the cached results, if the folder may also hold other files.
             **notes: Further values to record for a new run. They are never compared.
 
@@ -84,31 +74,12 @@ class Store:
         """
         path = self.folder / SETTINGS_FILE
         record = json.dumps({"settings": settings, "code": code, **notes}, allow_nan=False, indent=1) + "\n"
-        current = json.loads(record)
-        stored_path = legacy.find_settings_file(path)
-        if not stored_path.exists():
+        legacy.upgrade_settings(path, settings)
+        if not path.exists():
             self.folder.mkdir(parents=True, exist_ok=True)
             files.write_text(path, record)
-            return
-        try:
-            stored = json.loads(stored_path.read_text(encoding="utf-8"))
-            if stored_path != path:  # legacy file with only the settings
-                stored = {"settings": stored}
-                current["settings"] = json.loads(json.dumps(earlier_settings or settings))
-            differences = _differing_settings(stored["settings"], current["settings"])
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise UserError(
-                f"{stored_path} is not a valid settings file ({error!r}); remove the folder or use another one"
-            ) from error
-        if conflicts := [difference for difference in differences if difference[0] not in VERSIONS]:
-            what = "; ".join(_describe_difference(*conflict) for conflict in conflicts)
-            raise UserError(
-                f"{self.folder} contains a run with different settings ({what}); remove the folder or use another one"
-            )
-        if code and (differences or stored.get("code") != code):
+        elif read_matching(path, self.folder, settings) != code and code:
             self._set_results_aside(results)
-            if stored_path != path:
-                stored_path.replace(f"{stored_path}.old")
             files.write_text(path, record)
 
     def _set_results_aside(self, names: Iterable[str] | None) -> None:
@@ -123,7 +94,7 @@ class Store:
         """Return a record, or None if it is missing or corrupted (after a power failure, for example)."""
         with contextlib.suppress(FileNotFoundError, ValueError, TypeError):
             record = dict(json.loads((self.folder / f"{name}.json").read_text(encoding="utf-8")))
-            if record.pop(CHECKSUM, None) in (None, _checksum(record)):  # earlier versions wrote none
+            if record.pop(CHECKSUM, None) in (None, _checksum(record)):
                 return record
         return None
 
@@ -182,7 +153,7 @@ class Store:
         return path
 
     def _is_intact(self, name: str) -> bool:
-        """Return whether a file matches its recorded hash. Legacy files have no record and are accepted."""
+        """Return whether a file matches its recorded hash. One without a record is accepted."""
         path = self.folder / name
         if not path.exists():
             return False
@@ -223,33 +194,3 @@ def log_cached(folder: Path, cached: int, total: int) -> None:
     """Print how many results were found in the cache."""
     if cached:
         logger.info(f"{folder}: {cached} of {total} results were already cached")
-
-
-def _differing_settings(stored: Mapping[str, Any], current: Mapping[str, Any]) -> list[tuple[str, Any, Any]]:
-    pairs = [(name, stored.get(name), current.get(name)) for name in {**current, **stored}]
-    return [(name, old, new) for name, old, new in pairs if _without_none(old) != _without_none(new)]
-
-
-def _describe_difference(name: str, old: Any, new: Any) -> str:
-    """Name the innermost values that differ, such as `crops > videos > a.mp4`, and show where they do."""
-    if isinstance(old, list) and isinstance(new, list) and max(len(repr(old)), len(repr(new))) > _SHOWN_CHARACTERS:
-        old, new = ({f"item {number}": item for number, item in enumerate(items, 1)} for items in (old, new))
-    if isinstance(old, dict) and isinstance(new, dict) and (differences := _differing_settings(old, new)):
-        (key, *values), *others = differences
-        return _describe_difference(f"{name} > {key}", *values) + (f", and {len(others)} more" if others else "")
-    characters = enumerate(itertools.zip_longest(repr(old), repr(new)))
-    shared = next((position for position, (one, other) in characters if one != other), 0)
-    return f"{name} {_excerpt(repr(old), shared)}, not {_excerpt(repr(new), shared)}"
-
-
-def _excerpt(text: str, position: int) -> str:
-    start = max(0, min(position - _SHOWN_CHARACTERS // 2, len(text) - _SHOWN_CHARACTERS))
-    end = start + _SHOWN_CHARACTERS
-    return ("..." if start else "") + text[start:end] + ("..." if end < len(text) else "")
-
-
-def _without_none(value: Any) -> Any:
-    """Drop None values recursively, because their keys may have been added after the run was recorded."""
-    if isinstance(value, dict):
-        return {name: _without_none(part) for name, part in value.items() if part is not None}
-    return [_without_none(part) for part in value] if isinstance(value, list) else value

@@ -110,7 +110,8 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
         asdict(request) | {"model": request.studied_model, "start": request.start}, record
     )
     results = (*_WORK_ENTRIES, *(request.recipes or ()))
-    Store(work).check_settings(record | settings, code_version.current(), earlier_settings=stored_form, results=results)
+    legacy.upgrade_settings(work / SETTINGS_FILE, record | settings, stored_form)
+    Store(work).check_settings(record | settings, code_version.current(), results=results)
 
 
 def _ablation_rows(

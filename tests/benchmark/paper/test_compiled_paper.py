@@ -81,7 +81,7 @@ def run(folder, names):
         "version": "1",
     }
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+        patch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
         return bench(methods, data=folder / "data", out=folder / "run", **options)
 
 
@@ -127,7 +127,7 @@ def test_one_experiment_gives_the_main_table_the_costs_the_ablation_and_all_figu
     assert main(profile.split()) == 0
     Path("paper.yaml").write_text(EXPERIMENT)
     Path("theirs.csv").write_text("method,dataset,psnr,params_m,s/frame,cite\nBasicVSR,REDS4,31.42,6.3,0.06,chan2021\n")
-    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.steps.publishing.write_leaderboard", lambda *_: [])
     result = bench(config="paper.yaml", sets="reds4,videolq", out="all")
     assert {"teaser", "comparison", "temporal", "ablation"} < {path.stem for path in result.figures}
     other = run(folder, NAMES[-2:]).out  # the tables of a second run have labels of their own

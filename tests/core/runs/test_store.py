@@ -9,6 +9,7 @@ from code_edits import edited_code, with_statement
 from messages import raises_about
 
 from oasis.core.provenance import code_version
+from oasis.core.runs import legacy
 from oasis.core.runs.store import Store
 
 
@@ -108,11 +109,21 @@ def test_the_settings_that_0_1_0_noted_elsewhere_hold(tmp_path: Path, folder: st
     work.mkdir(exist_ok=True)
     settings = {"model": "one", "weights_sha256": "0", "crop": (32, 48)}
     (tmp_path / note).write_text(json.dumps(settings))
-    Store(work).check_settings(settings)
-    Store(work).check_settings({"network": "one"}, earlier_settings=settings)
-    for _ in range(2):
+    for _ in range(2):  # before and after the upgrade
         with raises_about("model 'one' 'other'"):
             Store(work).check_settings(settings | {"model": "other"})
+        Store(work).check_settings(settings)
+    assert json.loads((tmp_path / f"{note}.old").read_text())["model"] == "one"
+
+
+def test_settings_that_0_1_0_named_otherwise_are_upgraded(tmp_path: Path) -> None:
+    (tmp_path / "request.json").write_text('{"model": "one"}')
+    with raises_about("model 'one' 'other'"):
+        legacy.upgrade_settings(tmp_path / "run.json", {"network": "other"}, {"model": "other"})
+    legacy.upgrade_settings(tmp_path / "run.json", {"network": "one"}, {"model": "one"})
+    Store(tmp_path).check_settings({"network": "one"})
+    with raises_about("network 'one' 'other'"):
+        Store(tmp_path).check_settings({"network": "other"})
 
 
 def test_a_note_beside_a_folder_goes_with_the_folder(tmp_path: Path) -> None:

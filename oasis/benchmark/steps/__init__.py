@@ -1,0 +1,1 @@
+"""The steps of a run, which `runner` calls in order."""
