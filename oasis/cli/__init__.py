@@ -28,6 +28,7 @@ from oasis.cli import (
 from oasis.cli.failures import DEBUG_VARIABLE, exit_status
 from oasis.cli.parser import Parser, add_command
 from oasis.core.files.redaction import clean_command
+from oasis.core.runs import with_variables
 from oasis.errors import UserError, suggest_word
 
 MAIN_COMMANDS = ("flops", "profile", "route", "bench", "memory", "redundancy")
@@ -63,7 +64,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     end = typed.index("--") if "--" in typed else len(typed)
     argv = [word for word in typed[:end] if word != "--debug"] + typed[end:]
     # Child processes inherit the variable.
-    with mock.patch.dict(os.environ, {DEBUG_VARIABLE: "1"}) if argv != typed else contextlib.nullcontext():
+    with with_variables({DEBUG_VARIABLE: "1"} if argv != typed else {}):
         return exit_status(lambda: _run(argv))
 
 

@@ -3,8 +3,11 @@
 Ray listens on all interfaces unless `dist` starts it.
 """
 
+import contextlib
 import json
+import os
 import platform
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from oasis.core import files
@@ -22,3 +25,16 @@ def device_name(device: str) -> str:
 def hash_of_values(**parts: Any) -> str:
     """Return a cache key: the SHA-256 of all values that a record depends on."""
     return files.sha256_of_text(json.dumps(parts, sort_keys=True))
+
+
+@contextlib.contextmanager
+def with_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    """Set environment variables for a block, and for the processes that it starts."""
+    before = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables.keys() - before.keys():
+            os.environ.pop(name, None)
+        os.environ.update(before)

@@ -9,8 +9,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal, TypeVar
-from unittest import mock
 
+from oasis.core.runs import with_variables
 from oasis.core.runs.executor import Executor, LostJob, Task, local_resources
 from oasis.core.runs.placement import Needs, Placement, Resources
 from oasis.errors import UserError
@@ -247,7 +247,7 @@ def _remote(call: Callable[[], Any], **options: Any) -> Any:
 
 
 def _call_in(call: Callable[[], Result], folder: Path, variables: Mapping[str, str]) -> Result:
-    with contextlib.chdir(folder), mock.patch.dict(os.environ, variables):
+    with contextlib.chdir(folder), with_variables(variables):
         return call()
 
 
@@ -321,7 +321,9 @@ def start_ray_node(start: Callable[[], object]) -> None:
 
 @contextlib.contextmanager
 def ray_on_loopback() -> Iterator[None]:
-    """Keep the Ray nodes that start in a block off the network."""
+    """Keep the Ray nodes that start in a block off the network. Ray has no public setting for either patch."""
+    from unittest import mock
+
     with (
         # On Linux Ray listens on all interfaces, even if told to use 127.0.0.1, unless it knows of no other machine.
         mock.patch("ray._private.ray_constants.ENABLE_RAY_CLUSTER", False),

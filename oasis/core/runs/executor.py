@@ -11,11 +11,10 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, field, replace
 from typing import Any
-from unittest import mock
 
 import psutil
 
-from oasis.core.runs import limits
+from oasis.core.runs import limits, with_variables
 from oasis.core.runs.failures import is_out_of_memory
 from oasis.core.runs.placement import Needs, Placement, Resources
 from oasis.errors import one_line
@@ -178,8 +177,8 @@ class _Worker:
 
     def __init__(self, gpu: str | None) -> None:
         self.gpu = gpu
-        self.pool = process_pool(1)
-        with mock.patch.dict(os.environ, {} if gpu is None else {"CUDA_VISIBLE_DEVICES": gpu}):
+        self.pool = ProcessPoolExecutor(1, mp_context=_SPAWN, initializer=_exit_with_parent)
+        with with_variables({} if gpu is None else {"CUDA_VISIBLE_DEVICES": gpu}):
             self._pid = self.pool.submit(os.getpid)  # starts the process
         self.latest: Future[Any] = self._pid
 
@@ -216,11 +215,6 @@ def local_resources(workers: int, device: str) -> Resources:
         gpus=tuple(gpus)[:workers],
         gpu_memory=min(gpus.values(), default=0),
     )
-
-
-def process_pool(workers: int) -> ProcessPoolExecutor:
-    """Return a reusable pool of worker processes, which start on demand."""
-    return ProcessPoolExecutor(workers, mp_context=_SPAWN, initializer=_exit_with_parent)
 
 
 def _exit_with_parent() -> None:

@@ -16,12 +16,12 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import ModuleType
 from typing import Any
-from unittest import mock
 
 import torch
 from torch import Tensor
 
 from oasis.core.files import pth
+from oasis.core.observer.patching import patched
 
 
 def _fft(input: Tensor, signal_ndim: int, normalized: bool = False, name: str = "fftn", sizes: Any = None) -> Tensor:
@@ -123,17 +123,17 @@ def _load(load: Callable[..., Any], f: Any, *arguments: Any, **options: Any) -> 
     except pickle.UnpicklingError:
         if not isinstance(f, str | os.PathLike):
             raise
-    with mock.patch.object(torch, "load", load):
+    with patched(torch, {"load": load}):
         return pth.read_pth(Path(f))
 
 
 def provided() -> AbstractContextManager[Any]:
     """Return the context in which user code runs."""
     _install()
-    return mock.patch.object(torch, "load", functools.partial(_load, torch.load))
+    return patched(torch, {"load": functools.partial(_load, torch.load)})
 
 
 def without_script_modules() -> AbstractContextManager[Any]:
     """Return a context in which subclasses of ``ScriptModule`` become plain modules, which accept hooks and pruning."""
     plain = type("ScriptModule", (torch.nn.Module,), {})
-    return mock.patch.multiple(torch.jit, ScriptModule=plain, script_method=lambda method: method)
+    return patched(torch.jit, {"ScriptModule": plain, "script_method": lambda method: method})
