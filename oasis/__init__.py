@@ -32,21 +32,6 @@ from importlib.util import find_spec
 from typing import Any
 
 __version__ = "0.8.0.dev0"
-__all__ = [
-    "ModelSpec",
-    "ScriptSpec",
-    "analyze",
-    "bench",
-    "evaluate",
-    "forecast",
-    "head_importance",
-    "heads",
-    "load_model",
-    "profile_model",
-    "upscale_video",
-    "verify",
-]
-
 _MODULES_OF_FUNCTIONS = {
     "ModelSpec": "oasis.networks.spec",
     "ScriptSpec": "oasis.benchmark.methods.script_spec",
@@ -61,6 +46,7 @@ _MODULES_OF_FUNCTIONS = {
     "verify": "oasis.verification",
 }
 _OTHER_NAMES = {"load_model": "load"}
+__all__ = sorted([*_MODULES_OF_FUNCTIONS, "heads"])
 
 
 def __dir__() -> list[str]:

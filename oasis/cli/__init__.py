@@ -1,13 +1,11 @@
 """Analyse redundancy in video super-resolution (VSR) networks, benchmark VSR methods, and run the OASIS model."""
 
 import argparse
-import contextlib
 import os
 import sys
 import textwrap
 from collections.abc import Sequence
 from typing import Any
-from unittest import mock
 
 from oasis import __version__
 from oasis.cli import (

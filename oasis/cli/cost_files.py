@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING, Any
 from oasis.core import files
 from oasis.core.progress import logger
 from oasis.errors import UserError, errors_as_warnings
-from oasis.profiling.table import is_trace_file, save_trace
+from oasis.profiling.table import CostTable, is_trace_file, save_trace
 
 if TYPE_CHECKING:
-    from oasis.profiling.table import CostTable
     from oasis.profiling.trace.model import Trace
 
 
@@ -45,7 +44,7 @@ class CostFiles:
         if self.trace:
             files.check_overwrite([self.trace], may_replace=is_trace_file)
 
-    def write(self, costs: "CostTable", events: Iterable[Mapping[str, Any]], recorded: "Trace | None") -> None:
+    def write(self, costs: CostTable, events: Iterable[Mapping[str, Any]], recorded: "Trace | None") -> None:
         """Write the trace that was recorded, and the figure and the profiler's events if the table has times."""
         if self.saved_trace and recorded:
             from oasis.profiling.trace import file

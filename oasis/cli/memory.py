@@ -9,6 +9,7 @@ from oasis.cli import scripts, settings, traces, vary
 from oasis.cli.cost_files import short_name
 from oasis.cli.flops import oasis_config, parse_model, routing_of_oasis, with_routing
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec
+from oasis.cli.options import reject_other_options
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
 from oasis.core import files
@@ -110,9 +111,7 @@ def _check_options(args: argparse.Namespace) -> None:
         scripts.counting_job(args, _OF_SCRIPTS)
         return
     allowed = (*_OF_MODULES, *(f"--{name.replace('_', '-')}" for name in model_options(args)), "--stateless")
-    for option in args.typed_options:
-        if not any(name.startswith(option) for name in allowed):
-            raise UserError(f"{option} does not apply to the memory of a module, or with --gpu; leave it out")
+    reject_other_options(args, allowed, "the memory of a module, or with --gpu; leave it out")
     if args.autocast and not args.gpu:
         raise UserError(f"--autocast {args.autocast} needs --gpu")
 

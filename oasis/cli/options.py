@@ -2,7 +2,7 @@
 
 import argparse
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -57,6 +57,13 @@ def dataclass_from_arguments(kind: type[T], args: argparse.Namespace, **more_val
     if "device" in values:
         values["device"] = choose_device(args.device)
     return kind(**values | more_values)
+
+
+def reject_other_options(args: argparse.Namespace, allowed: Collection[str], subject: str) -> None:
+    """Raise UserError if an option was typed, in full or abbreviated, that has no effect on a subject."""
+    for option in args.typed_options:
+        if not any(name.startswith(option) for name in allowed):
+            raise UserError(f"{option} does not apply to {subject}")
 
 
 def given_diffusers_options(args: argparse.Namespace) -> dict[str, Any]:

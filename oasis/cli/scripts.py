@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from oasis.benchmark.methods.script_spec import ScriptSpec, is_script, split_assignments
 from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
+from oasis.cli.options import reject_other_options
 from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files.manifest import check_result_folder
@@ -95,10 +96,8 @@ def is_requested(args: argparse.Namespace) -> bool:
 def _check_options(args: argparse.Namespace, always: Collection[str], with_model: Collection[str]) -> None:
     """Raise UserError for an option that would have no effect. Options may be abbreviated."""
     allowed = [*always, *((*_OF_MODEL, *with_model) if args.script is None else ())]
-    for option in args.typed_options:
-        if not any(name.startswith(option) for name in allowed):
-            kind = "a script" if args.script is None else "a command after --, which runs as it is"
-            raise UserError(f"{option} does not apply to {kind}; leave it out")
+    kind = "a script" if args.script is None else "a command after --, which runs as it is"
+    reject_other_options(args, allowed, f"{kind}; leave it out")
     if args.device == "cuda":
         choose_device(args.device)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis.cli.cost_files import CostFiles
+from oasis.cli.options import reject_other_options
 from oasis.core import files
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpus
@@ -31,9 +32,7 @@ def load(args: argparse.Namespace, options: Collection[str]) -> "Trace":
     from oasis.profiling.trace.file import load_trace
 
     allowed = ("--model", "--gpu", "--exclude", "--include", *options)
-    for option in args.typed_options:
-        if not any(name.startswith(option) for name in allowed):
-            raise UserError(f"{option} does not apply to the trace {args.model}; record the model again with it")
+    reject_other_options(args, allowed, f"the trace {args.model}; record the model again with it")
     trace = load_trace(args.model)
     if not (args.exclude or args.include):
         return trace
