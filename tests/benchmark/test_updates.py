@@ -176,10 +176,11 @@ def test_a_silent_step_keeps_saying_what_it_does(monkeypatch):
 
 
 def test_what_an_interrupted_run_of_an_earlier_release_left_is_cleared(tmp_path):
+    out = tmp_path / "out"
     provisional = ["results/measured/mine-clips+provisional.csv", "frames/clips+provisional/a/mine.png"]
     for name in (*provisional, "results/measured/mine-clips.csv", "work/.oasis-features/a.pt"):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).touch()
-    upgrade_folders(tmp_path, tmp_path / "work")
-    left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
+        (out / name).parent.mkdir(parents=True, exist_ok=True)
+        (out / name).touch()
+    upgrade_folders(out, out / "work")
+    left = {str(path.relative_to(out)) for path in out.rglob("*") if path.is_file()}
     assert left == {"results/measured/mine-clips.csv", *(f"replaced-1/{name}" for name in provisional)}

@@ -238,11 +238,11 @@ def test_a_model_that_returns_nan_is_rejected():
 @pytest.mark.parametrize(
     ("options", "word"),
     [
-        ({"axes": "layers"}, "--axes"),
-        ({"max_drop": -1}, "--max-drop"),
-        ({"runtime": "tensorrt"}, "--runtime"),
+        ({"axes": "layers"}, "axes"),
+        ({"max_drop": -1}, "max_drop"),
+        ({"runtime": "tensorrt"}, "runtime"),
         ({"size": (8, 64)}, "--size"),
-        ({"budget": 0}, "--budget"),
+        ({"budget": 0}, "budget"),
         ({"modules": "decoder"}, "body"),
         ({"gt": planted.clips(3, side=48)}, "48x48"),
         ({"calibration": [255.0 * LQ[0]]}, r"0\.\.1"),
