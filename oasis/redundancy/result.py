@@ -17,6 +17,7 @@ from torch import nn
 from oasis.core import files
 from oasis.core.files.manifest import ALL, keeping_edits
 from oasis.core.options import WHOLE
+from oasis.core.progress import logger
 from oasis.core.runs.formatting import counted
 from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError, errors_as_warnings
@@ -311,7 +312,7 @@ class RedundancyReport:
             self.write(folder, destination=path)
             if (path / REDUCED).exists() and _file_hashes(path / REDUCED) != _file_hashes(folder / REDUCED):
                 backup = (path / REDUCED).replace(files.first_unused_path(path))
-                warnings.warn(f"the reduced model of an earlier run is now in {backup}", stacklevel=2)
+                logger.info(f"the reduced model of an earlier run is now in {backup}")
         return path / "index.html"
 
     def write(self, folder: Path, links: Mapping[str, str] | None = None, destination: Path | None = None) -> None:
