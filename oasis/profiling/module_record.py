@@ -29,7 +29,7 @@ from oasis.profiling import latency
 from oasis.profiling.api import profile_loaded
 from oasis.profiling.clips import ShapeRecorder, Size, check_pass_fits, record_function, trace_of
 from oasis.profiling.gpu.module_costs import format_size
-from oasis.profiling.record import COUNTED, MAX_ROUNDS, TIMED_SECONDS, CostRecord, Quantity
+from oasis.profiling.record import COUNTED, CostRecord, Quantity, rounds_within
 from oasis.profiling.recording.recorder import is_external
 from oasis.profiling.tf32 import tf32_operators
 from oasis.profiling.trace.model import Trace
@@ -164,7 +164,7 @@ def _with_time(record: CostRecord, model: Any, calls: Calls, size: Size, held_by
     watch = LoadWatch(model.device)
     one_round()
     spent.clear()
-    rounds = in_rounds({"": one_round}, lambda _: len(spent) == MAX_ROUNDS or sum(spent) > TIMED_SECONDS)[""]
+    rounds = in_rounds({"": one_round}, lambda _: len(spent) >= rounds_within(sum(spent) / len(spent)))[""]
     low, median, high = (np.quantile(rounds, (0.2, 0.5, 0.8)) / size[0]).tolist()
     time = Quantity(value=median, size=format_size(size), hardware=record.device)
     record = replace(record, time=time, spread=(low, high), rounds=len(rounds), is_busy=watch.was_busy())

@@ -1,13 +1,16 @@
 """The record of what a method costs on one clip and device. Every table of the benchmark reads only this."""
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 COST_SIZE = "32x180x320"
 """The default frames, height and width of the clip. Its 4x output is 1280x720, and as long as the clips of UDM10."""
-MAX_ROUNDS, TIMED_SECONDS = 6, 20.0
+ROUNDS, TIMED_SECONDS = 6, 20.0
 """A clip is timed that often, or fewer times if those would take longer than that."""
+MAX_ROUNDS, SHORTEST_SECONDS = 30, 5.0
+"""A fast clip gets up to that many rounds, to fill that time. Otherwise one slow second could decide its median."""
 SCRIPT_SECONDS = 60.0
 """The same limit for a script, of which only the duration with its start and its file I/O is known beforehand."""
 COUNTED, MEASURED = "counted from its tensors", "measured by torch's allocator"
@@ -112,4 +115,6 @@ def describe_missing(reasons: Mapping[str, str]) -> Iterator[str]:
 
 def rounds_within(seconds: float, budget: float = TIMED_SECONDS) -> int:
     """Return how often a clip that takes so long is timed."""
-    return max(1, min(MAX_ROUNDS, int(budget / max(seconds, 1e-9))))
+    seconds = max(seconds, 1e-9)
+    wanted = min(MAX_ROUNDS, max(ROUNDS, math.ceil(SHORTEST_SECONDS / seconds)))
+    return max(1, min(wanted, int(budget / seconds)))

@@ -182,6 +182,20 @@ def test_the_time_is_the_warm_median_in_the_network_alone(monkeypatch):
     assert (record.time.value, record.rounds, record.spread) == (1, 6, (0.5, 1))
     seconds += [600, 30]
     assert time_module(loaded, frames, None, count).rounds == 1
+    seconds += [600, *[0.375] * 3, *[0.25] * 30]  # another program takes the core for a moment
+    record = time_module(loaded, frames, None, count)
+    assert (record.time.value, record.rounds) == (0.125, 19)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_tables", "undrawn", "warm_processes")
+def test_a_fast_script_gets_as_many_rounds_as_a_fast_module(monkeypatch):
+    monkeypatch.setattr("oasis.profiling.record.SHORTEST_SECONDS", 20.0)
+    monkeypatch.setattr("oasis.profiling.scripts.script_record.SCRIPT_SECONDS", 0.0)  # as if it started slowly
+    methods = [word for name in ("module", "one", "many") for word in ("--method", f"{name}={FORMS[name]}")]
+    assert main([*BENCH, *methods, "--cost-size", "2x8x8"]) == 0
+    rounds = {path.stem: rows.read_costs(path).rounds for path in Path("out/results/costs").glob("*.json")}
+    assert rounds == {"module": 30, "one": 30, "many": 30}
 
 
 def test_the_cost_clip_is_the_centre_of_the_first_frames_mirrored():

@@ -15,7 +15,7 @@ from oasis.profiling.scripts.costs import ScriptCount
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.model_rule import ScriptModel
 from oasis.profiling.scripts.programs import Program, ScriptError
-from oasis.profiling.scripts.rounds import NotTimed, time_rounds
+from oasis.profiling.scripts.rounds import NotTimed, Rounds, time_rounds
 from oasis.profiling.scripts.warming import warm_job
 from oasis.profiling.trace.records import GPU
 
@@ -98,10 +98,13 @@ def _with_time(
     record: CostRecord, program: Program, job: Job, count: ScriptCount, size: str, *, is_on_gpu: bool
 ) -> CostRecord:
     watch = LoadWatch("cuda" if is_on_gpu else "cpu")
-    timed = time_rounds(lambda job, _: program.run(job), job, count.plan, compare=False)
+    timed = _warm_rounds(program, job, count)
+    calls = timed.reports.calls
+    fitting = rounds_within(float(calls["end"].max() - calls["start"].min()) / (job.rounds + 1))
+    if job.is_warmed_up and fitting >= 2 * job.rounds:  # its start, which the first estimate includes, took most time
+        job = replace(job, rounds=fitting)
+        timed = _warm_rounds(program, job, count)
     times, reports = timed.median, timed.reports
-    if not times.is_warm:
-        raise NotTimed(NOT_WARM)
     device = reports.gpus or describe_processor("cpu")
     low, median, high = (np.array([times.low, times.modules, times.high]) / int(size.partition("x")[0])).tolist()
     return replace(
@@ -114,3 +117,10 @@ def _with_time(
         rounds=job.rounds if job.is_warmed_up else 1,
         is_busy=watch.was_busy(),
     )
+
+
+def _warm_rounds(program: Program, job: Job, count: ScriptCount) -> Rounds:
+    timed = time_rounds(lambda job, _: program.run(job), job, count.plan, compare=False)
+    if not timed.median.is_warm:
+        raise NotTimed(NOT_WARM)
+    return timed
