@@ -1,6 +1,7 @@
 """Execute a scoring plan: reuse cached results, compute the rest in workers, and cache each clip as it finishes."""
 
 import contextlib
+import functools
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -61,8 +62,9 @@ def run_together(
     """Score each plan into its folder, as `run` does. The outputs of a clip share the work on their reference."""
     states = [ScoreRun(plan, out, per_frame) for plan, out in planned]
     unscored: list[tuple[ScoreRun, ClipJob]] = []
+    hash_once = functools.cache(folders.hash_clip_files)
     for state in states:
-        jobs = state.load_cached()
+        jobs = state.load_cached(hash_once)
         state.cache.adopt_legacy_records()
         total = sum(len(job.measures) for job in state.plan.jobs)
         log_cached(state.out, total - sum(len(job.measures) for job in jobs), total)
@@ -180,9 +182,9 @@ class ScoreRun:
         self.results: dict[str, ClipScores] = {}
         self.hashes: dict[str, dict[str, str]] = {}
 
-    def load_cached(self) -> list[ClipJob]:
+    def load_cached(self, hash_of: Callable[[Path], str] = folders.hash_clip_files) -> list[ClipJob]:
         """Load the cached results, and return jobs for the metrics that are still missing."""
-        jobs = [replace(job, measures=self.load_clip(job)) for job in self.plan.jobs]
+        jobs = [replace(job, measures=self.load_clip(job, hash_of)) for job in self.plan.jobs]
         if not any(job.measures for job in jobs):
             self.keep_origin()
         return [job for job in jobs if job.measures]

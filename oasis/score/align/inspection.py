@@ -154,10 +154,10 @@ class _Registration:
 
     @property
     def usual(self) -> list[Placement]:
-        """The typical crop positions: top left, centre and bottom right."""
+        """The typical crop positions, as far as they differ: top left, centre and bottom right."""
         output, reference = self.output.size, self.reference.size
         x, y = reference.width - output.width, reference.height - output.height
-        return [Placement(x=part * x, y=part * y) for part in (0.0, 0.5, 1.0)]
+        return list(dict.fromkeys(Placement(x=part * x, y=part * y) for part in (0.0, 0.5, 1.0)))
 
     @property
     def cost(self) -> float:

@@ -163,10 +163,11 @@ def _correlation_map(field: Float32[ndarray, "y x"], patch: Float32[ndarray, "h 
 
 
 def _shrink(luma: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "v u"]:
-    if factor == 1:
-        return luma.astype(np.float32, order="F")  # match `shrink_by_area`: sums depend on memory order
-    rows, columns = (max(1, side // factor) for side in luma.shape)
-    return pixels.shrink_by_area(luma[: rows * factor, : columns * factor], rows, columns)
+    """Return the means over squares of `factor` pixels. A side that is shorter has one mean."""
+    down, across = (min(factor, side) for side in luma.shape)
+    rows, columns = luma.shape[0] // down, luma.shape[1] // across
+    lines = luma[: rows * down, : columns * across].reshape(rows, down, -1).sum(axis=1, dtype=np.float32)
+    return lines.reshape(rows, columns, across) @ np.full(across, 1 / (down * across), np.float32)
 
 
 def _smooth(luma: UInt8[ndarray, "h w"], sigma: float) -> Float32[ndarray, "h w"]:
