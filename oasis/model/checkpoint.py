@@ -26,7 +26,7 @@ CONFIG = "config.json"
 _DTYPES = (torch.float64, torch.float32, torch.bfloat16, torch.float16)
 _MAX_LISTED = 3
 _OPTIONAL = ("velocity", "colours", "tile")
-"""Fields of config.json that legacy checkpoints lack; their defaults reproduce the legacy behaviour."""
+"""Fields that config.json may leave out."""
 Naming = Literal["official", "diffusers"]
 """The naming scheme of the tensors in a published file."""
 VAE_HALVES = {

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import shutil
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.metadata import version
@@ -197,10 +196,7 @@ class FinishedSegments(Store):
                 legacy.upgrade_stopped_run(path, settings, source)
                 kernels = {} if path.exists() else {pattern.name: name for pattern, name in choose_kernels().items()}
                 self.check_settings(settings, kernels=kernels)
-                if any("sha256" not in note for note in self.notes().values()) and not settings["target"]["lossless"]:
-                    warnings.warn(
-                        f"{self.folder}: lossy segments written by version 0.1.0 are recomputed", stacklevel=4
-                    )
+                legacy.warn_of_lossy_segments(self.folder, self.notes().values(), settings)
                 yield notes
             except BaseException:
                 if count := len(self.notes()):

@@ -3,7 +3,8 @@
 import contextlib
 import itertools
 import json
-from collections.abc import Mapping
+import warnings
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +49,12 @@ def upgrade_stopped_run(path: Path, settings: Mapping[str, Any], source: Path) -
     if run_record != json.loads(path.read_text(encoding="utf-8")):
         files.write_text(path, json.dumps(run_record, indent=1) + "\n")
     _add_frame_numbers(folder)
+
+
+def warn_of_lossy_segments(folder: Path, notes: Iterable[Mapping[str, Any]], settings: Mapping[str, Any]) -> None:
+    """Say that segments are made again, if the upgrade gave some no hash."""
+    if any("sha256" not in note for note in notes) and not settings["target"]["lossless"]:
+        warnings.warn(f"{folder}: lossy segments written by version 0.1.0 are recomputed", stacklevel=5)
 
 
 def _adopt_segments(folder: Path) -> None:

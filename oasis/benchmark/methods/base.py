@@ -90,7 +90,7 @@ class Method(ABC):
 
     @property
     def legacy_identity(self) -> str | None:
-        """The hash by which earlier versions knew it, or None if that hash could miss a change."""
+        """Its hash in `legacy` records, or None if that hash could miss a change."""
         return None
 
     def identity_on(self, dataset: Dataset) -> str:

@@ -13,13 +13,12 @@ from torch import Tensor
 
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.benchmark.methods import inference, isolation, routing_notes
+from oasis.benchmark.methods import inference, isolation, legacy, routing_notes
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.cost_clip import CostClip
 from oasis.benchmark.methods.inference import StoredFrames, Written
 from oasis.benchmark.methods.model_summary import ModelSummary, cached_summary
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
-from oasis.benchmark.store import legacy
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
 from oasis.core.provenance import code_version, dependencies
@@ -81,7 +80,7 @@ class ModelMethod(Method):
 
     @property
     def legacy_identity(self) -> str | None:
-        """The hash of earlier versions, which took no routing."""
+        """Its hash in `legacy` records, which know no routing."""
         return None if self.overrides.routing else self.summary.legacy_identity
 
     def edited_files(self) -> list[str]:
@@ -137,28 +136,20 @@ class ModelMethod(Method):
         return written._replace(record=replace(written.record, extends=extends, files=used))
 
     def _records_of_any_code(self, clip: BenchClip) -> list[OutputRecord]:
-        """Also return those of the versions whose identity had other parts."""
-        earlier = clip.store.find(OutputRecord, self.output_key(clip, key)) if (key := self._earlier_key) else []
+        """Also return those under its `legacy` key."""
+        stored = clip.store.find(OutputRecord, self.output_key(clip, key)) if (key := self._legacy_key) else []
         return [
-            *(replace(record, code=code_version.UNKNOWN) for record in earlier if not record.has_environment),
+            *(replace(record, code=code_version.UNKNOWN) for record in stored if not record.has_environment),
             *super()._records_of_any_code(clip),
         ]
 
     @cached_property
-    def _earlier_key(self) -> str | None:
-        """The identity that such a version gave to its name, if nothing that it could see has changed since."""
+    def _legacy_key(self) -> str | None:
         if self.results is None:
             return None
-        earlier = self.results.recall(["method", self.name]) or {}
-        changes = set(self.version.changes_since(earlier))
-        if self.routing and earlier.get("the routing"):  # its hash included code, too
-            changes.discard("the routing")
-        unseen = {name for name in changes if name not in earlier and not dependencies.is_path(name)}
-        unhashed = {name for name in changes if self.summary.has_size_and_time(earlier.get(name, ""))}
-        is_same = bool(changes) and changes <= {legacy.CODE_PART, *unseen, *unhashed}
-        return self.results.cached(
-            ["earlier identity", self.identity], lambda: Identity(earlier).key if is_same else None
-        )
+        parts = self.results.recall(["method", self.name]) or {}
+        key = legacy.key_with_other_parts(self.version, parts, self.summary.files, is_routed=bool(self.routing))
+        return self.results.cached(["earlier identity", self.identity], lambda: key)
 
     @cached_property
     def needs_whole_clips(self) -> bool:

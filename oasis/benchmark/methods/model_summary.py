@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any, Self
 
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides, protocol_of
-from oasis.benchmark.store import legacy
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import runs
 from oasis.core.provenance import code_version, dependencies, file_hashes
@@ -90,10 +89,6 @@ class ModelSummary:
         for name, known in self.hashes.items():
             file_hashes.remembered.setdefault(name, known)
         return dependencies.changed(self.files)
-
-    def has_size_and_time(self, state: str) -> bool:
-        """Return whether a state is that which earlier versions gave to one of its large files."""
-        return any(legacy.has_size_and_time(name, state) for name in self.files)
 
 
 def cached_summary(results: ResultStore | None, topic: object, inspect: Callable[[], ModelSummary]) -> ModelSummary:

@@ -9,13 +9,12 @@ from typing import Any, TypeVar
 import torch
 
 from oasis.benchmark.datasets.discovery import Dataset
-from oasis.benchmark.methods import exclusive_gpus, isolation, source_search
+from oasis.benchmark.methods import exclusive_gpus, isolation, legacy, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.network_choices import NetworkChoice
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides
 from oasis.benchmark.store.store import ResultStore
-from oasis.core import files, runs
 from oasis.core.runs import limits
 from oasis.data.cards.methods import MethodCard
 from oasis.model.loading import NO_ROUTING, select_routing
@@ -73,13 +72,12 @@ class NetworkMethod(ModelMethod):
         summary = ModelSummary.of(loaded, self.overrides)
         path = Path(self.choice.model.removeprefix(DIFFUSERS_PREFIX))
         is_folder = self.choice.is_path and path.is_dir()
-        recipe = files.sha256(path / "reduced.json") if kind_of(self.choice.model) == "reduced" else ""
-        legacy = runs.hash_of_values(name=summary.name, weights=summary.weights_sha256, routing=recipe)
+        is_reduced = kind_of(self.choice.model) == "reduced"
         return replace(
             summary,
             card=self.choice.card(loaded),
             parts={**summary.parts, "the configuration": str(getattr(loaded.model, "config", summary.name))},
-            legacy_identity=None if is_folder and not recipe else legacy,
+            legacy_identity=legacy.identity_of_network(loaded, path, is_folder=is_folder, is_reduced=is_reduced),
         ).with_dependencies(self._files(path), path if is_folder else path.parent)
 
     def _files(self, path: Path) -> list[Path]:

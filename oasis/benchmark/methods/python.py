@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import torch
 
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
-from oasis.benchmark.methods import exclusive_gpus, inference, isolation, source_search
+from oasis.benchmark.methods import exclusive_gpus, inference, isolation, legacy, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides, diffusion_dtype, is_diffusion_model, protocol_of
@@ -177,8 +177,7 @@ def _inspect(
     sources = scope.source_files() if scope else []
     named = source_search.named_files(map(str, sources))
     named -= source_search.files_written_since(started, named)  # those that it also reads still count
-    hashes = source_search.hashes_of_files([*sources, *read]) + source_search.hashes_of_named_files(map(str, sources))
-    legacy = runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=hashes, sample=sample)
+    key = legacy.identity_of_code(loaded, sources, read, sample)
     location, expression = split_reference(spec.source) or (spec.source, "")
     given = [path for name in (location, spec.weights) if name for path in source_search.files_below(Path(name), None)]
     imported = [path for path, _ in scope.sources.values()] if scope else []
@@ -187,7 +186,7 @@ def _inspect(
     names = {*sources, *imported, *named, *given, *read - searched, *used.states}
     summary = summary.with_dependencies(names, Path(location).parent)
     parts = {"how it is called": f"{expression} {convention_of(loaded.model)}", "its output on a trial clip": sample}
-    return replace(summary, listed=sorted(used.listed), parts={**summary.parts, **parts}, legacy_identity=legacy)
+    return replace(summary, listed=sorted(used.listed), parts={**summary.parts, **parts}, legacy_identity=key)
 
 
 def _sample_output(loaded: LoadedModel) -> str:

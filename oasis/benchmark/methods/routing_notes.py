@@ -49,7 +49,7 @@ def describe_routing(title: str, table: RoutingTable | None, given: Routing | No
 def warn_of_profiled_clips(
     title: str, table: RoutingTable | None, dataset: Dataset, store: ResultStore | None
 ) -> list[str]:
-    """Return a warning if a routing was chosen on frames of the clips that score it. Earlier routings do not tell."""
+    """Return a warning if a routing was chosen on frames of the clips that score it. Not every routing tells."""
     if table is None or not (profiled := table.probe.get(THUMBNAILS)):
         return []
     seen = [clip for clip in dataset.clips if thumbnails.any_match(profiled, _thumbnails(dataset, clip, store))]

@@ -153,16 +153,6 @@ def identify_files(paths: Iterable[Path]) -> dict[str, str]:
     return {os.path.abspath(path): identify_file(path) for path in sorted(paths)}
 
 
-def hashes_of_named_files(tokens: Iterable[str]) -> list[str]:
-    """Return sorted hashes of the `named_files`."""
-    return sorted(identify_files(named_files(tokens)).values())
-
-
-def hashes_of_files(paths: Iterable[Path]) -> list[str]:
-    """Return sorted hashes of those of the files that exist."""
-    return sorted({identify_file(path) for path in paths if path.is_file()})
-
-
 @contextlib.contextmanager
 def files_read() -> Iterator[set[Path]]:
     """Collect the user's files and folders that any code reads in a block, also OASIS. The hook stays for ever."""

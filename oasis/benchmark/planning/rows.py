@@ -51,7 +51,7 @@ class BenchRow:
 
     @cached_property
     def scoring(self) -> ScoreRun:
-        """Its scoring plan and provenance. The folder holds only the cache of earlier versions."""
+        """Its scoring plan and provenance. The folder holds only a `legacy` cache."""
         plan = scores.plan_scoring(self.method, self.prepared, list(self.clips.values()), self.request)
         return ScoreRun(plan, self.prepared.work / "scores" / self.prepared.dataset / plan.method, per_frame=False)
 
