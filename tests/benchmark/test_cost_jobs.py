@@ -13,6 +13,7 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
+from oasis.attention.kernels import sdpa
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.costs import CostColumns
 from oasis.benchmark.leaderboard.measured import measured_tables
@@ -318,3 +319,15 @@ def test_a_machine_is_busy_if_others_take_the_cores_or_the_gpu_of_a_timing(
     watch = load.LoadWatch(device)
     now[0] = 10.0
     assert watch.was_busy() == is_busy
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_tables", "undrawn", "warm_processes")
+def test_no_trial_chooses_the_kernels_of_a_scored_or_a_timed_run():
+    given = set()
+    module = Upscaler(lambda _, x: x.shape[-1] in (16, 20) and given.add((x.shape[-1], str(sdpa.given_backends()))))
+    loaded = oasis.load_model(module, layout="btchw", value_range="0..1", device="cpu")
+    Path("infer.py").write_text(f"import os\nassert os.environ['OASIS_TRITON'] == '0'\n{SCRIPT}")
+    oasis.bench({"module": loaded, "many": FORMS["many"]}, data="clips", metrics="psnr", cost_size="2x8x20", out="out")
+    assert {(16, "{}"), (20, "{}")} <= given and (20, "None") not in given
+    assert sorted(table()["model_seconds_per_frame"].dropna().index) == ["many", "module"]

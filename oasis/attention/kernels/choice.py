@@ -28,6 +28,8 @@ from .timing import median_seconds
 
 TOLERANCE = 0.02
 """The largest norm of the difference from torch's output, relative to that output's: a few roundings of bfloat16."""
+MARGIN = 1.1
+"""The speed-up that the Triton kernels need, so that noise does not decide between kernels of equal speed."""
 
 
 class Verdict(NamedTuple):
@@ -117,4 +119,4 @@ def _trial(q: Heads, k: Heads, v: Heads, pattern: Pattern, grid: Grid, bias: Bia
     except (UserError, torch.cuda.OutOfMemoryError) as failure:
         return Verdict(False, one_line(failure, 300))
     speed = median_seconds(with_torch, q.device) / seconds
-    return Verdict(speed > 1, f"Triton is {speed:.2f} times as fast")
+    return Verdict(speed > MARGIN, f"Triton is {speed:.2f} times as fast")

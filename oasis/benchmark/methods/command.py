@@ -26,7 +26,7 @@ from oasis.benchmark.methods.network import release_models
 from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_inputs import write_input
 from oasis.benchmark.methods.script_process import INPUTS, Script
-from oasis.benchmark.methods.script_program import ObservedScript
+from oasis.benchmark.methods.script_program import FIXED_KERNELS, ObservedScript
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
@@ -211,8 +211,9 @@ class CommandMethod(Method):
             release_models()
         try:
             with self._files.observing(scratch):
+                variables = {TF32_OVERRIDE: "0", **FIXED_KERNELS}
                 started = time.perf_counter()
-                status = self.script.run(scratch, self._values(clip), log, self._job, variables={TF32_OVERRIDE: "0"})
+                status = self.script.run(scratch, self._values(clip), log, self._job, variables=variables)
                 seconds = time.perf_counter() - started
         finally:
             vars(self).pop("version", None)

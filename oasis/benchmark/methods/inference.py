@@ -18,6 +18,7 @@ from jaxtyping import Float, UInt
 from torch import Tensor
 from tqdm import tqdm
 
+from oasis.attention.kernels import sdpa
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.drift_check import record_drift
 from oasis.benchmark.methods.protocol import InferenceProtocol
@@ -99,8 +100,8 @@ def for_scale(loaded: LoadedModel, scale: int) -> LoadedModel:
 
 @contextlib.contextmanager
 def running(loaded: LoadedModel, protocol: InferenceProtocol) -> Iterator[None]:
-    """Return the block in which a model upscales one clip, both for its scores and for its costs."""
-    with seeded(protocol.seed), contextlib.ExitStack() as cleanup:
+    """Return the block in which a model upscales one clip, with the same kernels for its scores and for its costs."""
+    with seeded(protocol.seed), sdpa.use_backends({}), contextlib.ExitStack() as cleanup:
         if loaded.capabilities.is_user_code and not loaded.capabilities.key_frames:
             cleanup.enter_context(preserved_state(loaded.model.network))  # also state that the trial did not reveal
         yield

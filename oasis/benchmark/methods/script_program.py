@@ -21,6 +21,8 @@ from oasis.profiling.scripts.programs import UNCHANGED_CLONE, Program, title_of
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 
 CLIP = "clip0000"
+FIXED_KERNELS = {"OASIS_TRITON": "0"}
+"""Rules out the trial of attention kernels, which could end differently in a scored and in a timed run."""
 
 
 class ScriptOnClip(Program):
@@ -86,6 +88,6 @@ class ObservedScript(ScriptOnClip):
 
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the script with the allocator that the benchmark's own models have."""
-        self.variables = allocator.variables_for_programs()
+        self.variables = allocator.variables_for_programs() | FIXED_KERNELS
         with self.files.observing(scratch):
             return super().start(job, scratch, log)
