@@ -44,17 +44,19 @@ def proposals(job: ClipJob, decoders: Decoders, pool: Executor) -> Iterator[Prop
     candidates = _candidates(job, decoders)
     first = next(candidates)
     checked = pool.submit(_compare, first, of_all_frames=False)
+    confirmed = pool.submit(_confirmed_when_decoded, checked)
     guess = None
     with contextlib.suppress(ValueError, OSError):  # the check reports it
         output, other = (clip.stated_size for clip in first.aligned)
         guess = _choose_parts(first, Inspection(output=output, reference=other), is_measured=False)
     if guess:
         yield Proposal(guess, checked)
-    comparison = (
-        checked.result() if checked.exception() is None else _first_that_passes(itertools.chain([first], candidates))
-    )
+    has_passed = checked.exception() is None
+    comparison = checked.result() if has_passed else _first_that_passes(itertools.chain([first], candidates))
     yield Proposal(comparison)
-    yield Proposal(_confirmed(comparison))
+    for clip in comparison.opened.aligned:
+        clip.hashed()
+    yield Proposal(confirmed.result() if has_passed else _confirmed(comparison))
 
 
 def align(job: ClipJob, decoders: Decoders) -> Comparison:
@@ -124,6 +126,13 @@ def _first_that_passes(candidates: Iterable[JobClips]) -> Comparison:
 
 def _confirmed(comparison: Comparison) -> Comparison:
     return comparison if comparison.is_final else _compare(comparison.opened, of_all_frames=True)
+
+
+def _confirmed_when_decoded(checked: Future[Comparison]) -> Comparison:
+    """Check all frames as soon as they are decoded, while the metrics still work on the last ones."""
+    for clip in checked.result().opened.aligned:
+        clip.wait_for_end()
+    return _confirmed(checked.result())
 
 
 def _compare(opened: JobClips, *, of_all_frames: bool) -> Comparison:

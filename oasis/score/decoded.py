@@ -22,8 +22,11 @@ from oasis.score.align.policy import MATRICES, ClipSize
 
 CACHED_BYTES = 100_000_000
 """Bytes at the beginning of a clip that stay in memory: enough for 36 frames of 1280x720."""
-FRAMES_AHEAD = 2
-"""Finished frames after the beginning that may wait for the metrics."""
+AHEAD_SHARE = 0.5
+"""The frames after the beginning that may wait for the metrics, as a share of those in the beginning.
+
+The metrics work on the last of them while the alignment of all frames is checked.
+"""
 Mask = tuple[bool, ...] | None
 
 
@@ -43,7 +46,7 @@ class DecodedClip:
     """A clip that can be iterated repeatedly in bounded memory. Every reader gets the error of a damaged frame.
 
     Its `beginning` stays in memory, which is the `whole` clip if it fits into `CACHED_BYTES`. After that, `decode`
-    stays a few frames ahead of the fastest reader. One that falls behind decodes the clip again.
+    stays some frames ahead of the fastest reader. One that falls behind decodes the clip again.
 
     Args:
         read: Decodes the frames.
@@ -60,12 +63,14 @@ class DecodedClip:
         length: int | None = None,
     ) -> None:
         self._read, self._path, self._length = read, path, length
+        self._info = functools.cache(clip_info)  # `cached_property` has one lock for all clips in Python 3.11
         self._frames = read()
         self._sketching = SketchingFrames(self._frames, scale=grid.scale, native=grid.native)
         self._hashing = HashingFrames(self._sketching)
         self._beginning: list[Pixels] = []
         self._sketch_of_beginning: Sketch | None = None
-        self._recent = collections.deque[Pixels](maxlen=FRAMES_AHEAD + 1)
+        self._recent = collections.deque[Pixels]()
+        self._ahead = 0
         self._decoded = 0
         self._wanted: float = 0
         self._has_ended = False
@@ -73,7 +78,9 @@ class DecodedClip:
         self._changed = threading.Condition()
 
     def decode(self) -> None:
-        """Decode all frames, as the readers make room. This is the work of the clip's thread."""
+        """Decode all frames, as the readers advance. This is the work of the clip's thread."""
+        with contextlib.suppress(Exception):  # whoever needs it gets the error
+            _ = self.info  # the metrics wait for it, so it comes before the decoders fill the cores
         try:
             with contextlib.closing(self._frames):
                 for frame in self._hashing:
@@ -90,8 +97,10 @@ class DecodedClip:
             self._decoded += 1
             if not self._sketch_of_beginning and self._decoded * frame.nbytes > CACHED_BYTES:
                 self._sketch_of_beginning = self._sketching.sketch_so_far()
+                self._ahead = max(2, int(AHEAD_SHARE * self._decoded))
+                self._recent = collections.deque(maxlen=self._ahead + 1)
             self._changed.notify_all()
-            self._wait_for(lambda: not self._sketch_of_beginning or self._decoded < self._wanted + FRAMES_AHEAD)
+            self._wait_for(lambda: not self._sketch_of_beginning or self._decoded < self._wanted + self._ahead)
             if self._error:
                 raise self._error
 
@@ -142,6 +151,10 @@ class DecodedClip:
         self._wait_for(lambda: self._sketch_of_beginning)
         return self._sketch_of_beginning is None
 
+    def wait_for_end(self) -> None:
+        """Wait until other readers have let it decode all frames."""
+        self._wait_for(lambda: False)
+
     def hashed(self) -> HashingFrames:
         """Decode the frames that nobody has read yet, and return the hash of all."""
         self._wait_for(lambda: False, wanted=math.inf)
@@ -166,10 +179,10 @@ class DecodedClip:
         """The number of frames, as the file states it if the clip is larger than `CACHED_BYTES`."""
         return len(self._beginning) if self.whole else self.stated_size.frames
 
-    @functools.cached_property
+    @property
     def info(self) -> Info | None:
         """The properties of the file; None for a clip that was made in memory."""
-        return clip_info(self._path) if self._path else None
+        return self._info(self._path) if self._path else None
 
     @functools.cached_property
     def lost_depth(self) -> bool:

@@ -47,7 +47,9 @@ def needs_of(
     """Estimate what a group from `split_by_device` needs for some `outputs` of `size` (frames, height, width)."""
     frames, height, width = size
     in_queues = 3 * height * width * (2 * decoded.decoding_threads(device) + _QUEUED_FRAMES)
-    clips = (outputs + has_gt) * min(decoded.CACHED_BYTES + in_queues, 3 * frames * height * width)
+    clips = (outputs + has_gt) * min(
+        int((1 + decoded.AHEAD_SHARE) * decoded.CACHED_BYTES) + in_queues, 3 * frames * height * width
+    )
     clips += (outputs - 1) * _OUTPUT_BYTES_PER_PIXEL * height * width
     resident = [costs.memory(name, 1, 1, 1) for name in metrics]
     temporary = [costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True)]

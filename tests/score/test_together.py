@@ -18,7 +18,7 @@ from oasis.data import builtin
 from oasis.data.video import stills
 from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights
-from oasis.score import clip, decoded, pipeline
+from oasis.score import alignment, clip, decoded, pipeline
 from oasis.score.metrics import flow, lpips_features, perceptual, pixel
 from oasis.score.metrics.meter import Frame, Framewise, Setting
 from oasis.score.request import ScoreRequest, plan
@@ -166,6 +166,18 @@ def test_the_decoders_stay_a_few_frames_ahead_of_the_metrics(tmp_path, monkeypat
     monkeypatch.setattr(pixel.PixelMeter, "add", add)
     together([job])
     assert len(leads) == 60 and 2 < max(leads) < 20
+
+
+def test_all_frames_are_checked_while_the_metrics_score_the_last_ones(tmp_path, monkeypatch):
+    frames = np.random.default_rng(0).integers(0, 250, (30, 16, 16, 3), dtype=np.uint8)
+    write(tmp_path / "gt/clip", frames)
+    (job,) = jobs_of(tmp_path, {"slow": frames + 1}, "psnr", align="as-is")
+    monkeypatch.setattr(decoded, "CACHED_BYTES", 10 * frames[0].nbytes)
+    is_checked, waits, confirm = threading.Event(), [], alignment._confirmed
+    monkeypatch.setattr(alignment, "_confirmed", lambda comparison: (confirm(comparison), is_checked.set())[0])
+    monkeypatch.setattr(pixel.PixelMeter, "add", lambda *_: waits.append(is_checked.wait(30 * (len(waits) == 29))))
+    together([job])
+    assert len(waits) == 30 and waits[-1] and not waits[0]
 
 
 def test_a_misaligned_output_is_not_scored_to_its_end(tmp_path, monkeypatch):
