@@ -168,7 +168,9 @@ def _write_numbers(pairs: list[Pair], mos: dict[str, intervals.Mean], *, sources
         "methods": {name: [round(number, 2) for number in score] for name, score in mos.items()},
     }
     text = yaml.safe_dump(data, sort_keys=False, default_flow_style=None, width=160)
-    files.write_text(OUT, f"# Written by benchmarks/agree_with_people.py, which says what the numbers are.\n{text}")
+    files.write_text(
+        OUT, f"# Written by benchmarks/studies/agree_with_people.py, which says what the numbers are.\n{text}"
+    )
 
 
 if __name__ == "__main__":

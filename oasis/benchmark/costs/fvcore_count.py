@@ -3,10 +3,11 @@
 import math
 import warnings
 from typing import Any
-from unittest import mock
 
 import torch
 from torch import nn
+
+from oasis.core.observer.patching import patched
 
 _ATTENTION = "aten::scaled_dot_product_attention"
 
@@ -17,7 +18,7 @@ def flop_count_analysis(network: nn.Module, inputs: tuple[torch.Tensor, ...]) ->
     When it is imported, fvcore compiles two losses with `torch.jit.script`, which torch 2.16 no longer has; the counter
     needs neither.
     """
-    with mock.patch.object(torch.jit, "script", lambda function: function, create=True):
+    with patched(torch.jit, {"script": lambda function: function}):
         from fvcore.nn import FlopCountAnalysis
     return FlopCountAnalysis(network, inputs)
 

@@ -11,7 +11,6 @@ from operator import attrgetter
 from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple
-from unittest import mock
 
 import torch
 from jaxtyping import Float, UInt
@@ -23,6 +22,7 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.drift_check import record_drift
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.store.records import OutputRecord
+from oasis.core.observer.patching import patched
 from oasis.core.runs import user_code
 from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.seeding import seeded
@@ -194,7 +194,7 @@ def write_output(
     fps = FPS if clip.recipe else clip_info(clip.lq, frames=2 if frames else None).fps
     started = time.perf_counter()
     # Features are spilled to the work folder, because /tmp is often small, or in RAM.
-    with mock.patch.object(tempfile, "tempdir", str(out.parent.absolute())), contextlib.closing(computed()) as outputs:
+    with patched(tempfile, {"tempdir": str(out.parent.absolute())}), contextlib.closing(computed()) as outputs:
         rest = _merged(outputs, earlier, shares)
         first = list(itertools.islice(rest, BUFFERED_FRAMES if frames else 0))
         write_clip(out, itertools.chain(first, rest), fps, fast=True)

@@ -69,20 +69,20 @@ def write_behind(
     `CancelledError` in their place, and has ended when that error arrives here.
     """
     queued: queue.SimpleQueue[Any] = queue.SimpleQueue()
-    room = threading.Semaphore(depth)
+    slots = threading.Semaphore(depth)
 
     def received() -> Iterator[Item]:
         while (item := queued.get()) is not _END:
             if item is CancelledError:
                 raise CancelledError
-            room.release()
+            slots.release()
             yield item
 
     written = pool.submit(write, received())
     try:
-        written.add_done_callback(lambda _: room.release())
+        written.add_done_callback(lambda _: slots.release())
         for item in items:
-            room.acquire()
+            slots.acquire()
             if written.done():
                 break
             queued.put(item)

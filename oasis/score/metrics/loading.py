@@ -9,7 +9,6 @@ import types
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, cast
-from unittest import mock
 
 import packaging.version
 import torch
@@ -17,6 +16,7 @@ from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from oasis.core.files.pth import read_pth
+from oasis.core.observer.patching import patched
 from oasis.errors import UserError
 from oasis.score.metrics import torchscript
 
@@ -82,7 +82,7 @@ def without_trunk_downloads() -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         stack.enter_context(torch.random.fork_rng(devices=[]))
         for module, name in ((models, "alexnet"), (models, "vgg16"), (timm, "create_model")):
-            stack.enter_context(mock.patch.object(module, name, _on_meta_device(getattr(module, name))))
+            stack.enter_context(patched(module, {name: _on_meta_device(getattr(module, name))}))
         yield
 
 

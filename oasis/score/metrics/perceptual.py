@@ -11,7 +11,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import numpy as np
 import scipy.io
@@ -22,6 +21,7 @@ from numpy import ndarray
 from torch import Tensor, nn
 
 from oasis.core.luma import BT601_LIMITED
+from oasis.core.observer.patching import patched
 from oasis.core.runs import allocator
 from oasis.data import weights
 from oasis.data.video.source import frame_arrays
@@ -148,7 +148,7 @@ def _dists(name: str, network: Any, outputs: Pixels, reference: Frame | None) ->
     if outputs.is_cpu:
         return cpu_networks.dists(network, as_images(outputs), gt.tensor, partial(_shared_features, name, gt))[None]
     features = network.forward_once(as_images(outputs)), network.forward_once(gt.tensor)
-    with mock.patch.object(network, "forward_once", lambda given: given):
+    with patched(network, {"forward_once": lambda given: given}):
         return network(*features).flatten()
 
 
@@ -201,7 +201,7 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
     with loading.naming_wrong_file(path, "CLIP RN50"), torch.random.fork_rng(devices=[]):
         network = _build_clip(clip_model.build_model, loading.load_tensors(path))
         network.visual.attnpool.forward = partial(_pool_by_attention, network.visual.attnpool)
-        with mock.patch.object(clipiqa_arch, "load", lambda *_: network):  # which needs torch.jit.load
+        with patched(clipiqa_arch, {"load": lambda *_: network}):  # which needs torch.jit.load
             metric = clipiqa_arch.CLIPIQA().eval()
     _encode_prompts_once(network.to(device), metric.prompt_pairs.to(device))
     if device == "cpu":

@@ -39,7 +39,7 @@ class Agreement:
 
     Most pairs include a poor upscaler; `among_good` counts the agreements among the `HUMAN_STUDY["pairs_of_good"]`
     pairs of two good ones. `of` names the measured variant if its definition differs from ours.
-    benchmarks/agree_with_people.py computes the numbers.
+    benchmarks/studies/agree_with_people.py computes the numbers.
     """
 
     share: float

@@ -9,7 +9,7 @@
 # `rounds`: it is defined on 8-bit levels, so frames of more bits are rounded first.
 # `bounds`: lowest and highest value by definition. `most`: the limit for a single frame in a clip's mean.
 # `margin`: the difference of two means that still counts as the same; at most a fifth of that between upscalers with equal ratings by people (medians of
-# benchmarks/agree_with_people.py: PSNR 1.8 dB, SSIM .011, MS-SSIM .014, LPIPS .035, DISTS .030, MUSIQ 5.5); of colours a fifth of what can just be noticed.
+# benchmarks/studies/agree_with_people.py: PSNR 1.8 dB, SSIM .011, MS-SSIM .014, LPIPS .035, DISTS .030, MUSIQ 5.5); of colours a fifth of what can just be noticed.
 # `spread`: by how much the difference of two variants, each against dense attention, varies between generated videos (standard deviation); medians over the
 # three arms of sgl-project/sglang pull request 34578, 15 prompts, computed from its means and t.
 

@@ -1,4 +1,4 @@
-# Written by benchmarks/agree_with_people.py, which says what the numbers are.
+# Written by benchmarks/studies/agree_with_people.py, which says what the numbers are.
 source: Herb et al., QoMEX 2026 (arXiv 2605.25940)
 address: https://raw.githubusercontent.com/Telecommunication-Telemedia-Assessment/AVT-VQDB-UHD-1-VSR/d81eea1f0ef899390e9541b294e5973fb281e92c/dataset.json
 pairs: 204
