@@ -31,7 +31,7 @@ def find_settings_file(path: Path) -> Path:
 
 
 def upgrade_settings(path: Path, settings: Mapping[str, Any], as_stored: Mapping[str, Any] | None = None) -> None:
-    """Replace a legacy file by the run.json at `path`. `as_stored` are the settings under the names of 0.1.0.
+    """Write the run.json at `path` from a legacy file. `as_stored` are the settings under the names of 0.1.0.
 
     Raises:
         UserError: If the file has other settings. It then stays as it is.
@@ -39,4 +39,5 @@ def upgrade_settings(path: Path, settings: Mapping[str, Any], as_stored: Mapping
     if (found := find_settings_file(path)) != path:
         read_matching(found, path.parent, as_stored or settings, key=None)
         files.write_text(path, json.dumps({"settings": settings}, indent=1) + "\n")
-        found.replace(f"{found}.old")
+        if found.parent != path.parent:  # it would still take precedence
+            found.replace(f"{found}.old")

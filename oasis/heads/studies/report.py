@@ -18,6 +18,7 @@ from oasis.core.pages.sections import SECTION_FILE, read_section, write_report
 from oasis.core.progress import logger
 from oasis.core.provenance import code_version
 from oasis.core.runs import result_folders
+from oasis.core.runs.settings import read_matching
 from oasis.core.runs.store import Store, log_cached
 from oasis.data.clips import BUILTIN, ClipSelection, find_clips
 from oasis.data.video.folders import hash_clip_files
@@ -90,7 +91,7 @@ def write_study(report: Report) -> Path:
     path = report.out / "study.json"
     names = find_studies()
     if path.exists():
-        Store(report.out).check_settings(settings)  # compares with study.json
+        read_matching(path, report.out, settings, key=None)
     else:
         _check_section_weights(report, names, settings["weights_sha256"])
     with Store(report.work).opened(settings):  # each study checks the code of its own cache

@@ -113,7 +113,8 @@ def test_the_settings_that_0_1_0_noted_elsewhere_hold(tmp_path: Path, folder: st
         with raises_about("model 'one' 'other'"):
             Store(work).check_settings(settings | {"model": "other"})
         Store(work).check_settings(settings)
-    assert json.loads((tmp_path / f"{note}.old").read_text())["model"] == "one"
+    kept = note if folder == "." else f"{note}.old"
+    assert json.loads((tmp_path / kept).read_text())["model"] == "one"
 
 
 def test_settings_that_0_1_0_named_otherwise_are_upgraded(tmp_path: Path) -> None:
