@@ -14,11 +14,12 @@ from typing import NamedTuple
 from oasis import cli
 from oasis.benchmark.entries import SETUP, DatasetEntry, MethodEntry
 from oasis.benchmark.experiment.file import KINDS
+from oasis.benchmark.options import kinds_of
 from oasis.benchmark.presentation import TableStyle
 from oasis.benchmark.request import BenchRequest
 from oasis.core import files
 from oasis.core.files.markdown import markdown_table
-from oasis.core.options import Kind, kinds_of
+from oasis.core.options import Kind
 from oasis.core.pages.escaping import escape_markdown
 from oasis.score import registry
 

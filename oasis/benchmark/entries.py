@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, fields, is_dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
-from oasis.benchmark import kinds
 from oasis.benchmark.methods.script_spec import ScriptSpec, is_script
+from oasis.benchmark.options import CITATION, DTYPE, INPUTS, METRICS, ROUTINGS, TILE, kinds_of, variable
 from oasis.core import options, vary
-from oasis.core.options import Kind, check_options, kinds_of, option
+from oasis.core.options import Kind, check_options, option
 from oasis.errors import UserError, suggest_word
 from oasis.routing import RoutingTable
 
@@ -26,17 +26,17 @@ DENSE = "none"
 _TEXTS = "weights_key layout value_range channels window_padding cell output_layout output_range"
 _COUNTS = "scale pre_upsample window size_multiple min_size lost_pixels min_frames max_frames"
 SCRIPT_SETUP = {
-    **dict.fromkeys(("clone", "python", "formulas"), kinds.variable(options.PATH)),
+    **dict.fromkeys(("clone", "python", "formulas"), variable(options.PATH)),
     **dict.fromkeys(("exclude", "include"), options.TEXTS),
 }
 SETUP = {
-    "weights": kinds.variable(options.PATH),
+    "weights": variable(options.PATH),
     **SCRIPT_SETUP,
     **dict.fromkeys(_TEXTS.split(), options.TEXT),
-    **dict.fromkeys(_COUNTS.split(), kinds.variable(options.COUNT)),
-    "window_target": kinds.variable(options.WHOLE),
+    **dict.fromkeys(_COUNTS.split(), variable(options.COUNT)),
+    "window_target": variable(options.WHOLE),
     **dict.fromkeys(("frame_multiple", "output_key"), Kind("a number or a string", str)),
-    **dict.fromkeys(("stateful", "redirect_cuda", "align_corners"), kinds.variable(options.SWITCH)),
+    **dict.fromkeys(("stateful", "redirect_cuda", "align_corners"), variable(options.SWITCH)),
 }
 """The fields of `ModelSpec` and `ScriptSpec`, which check them further when the method is loaded."""
 
@@ -61,10 +61,10 @@ class MethodEntry:
     source: Any
     kind: SourceKind | None = field(default=None, compare=False)
     title: str = option(options.TEXT, "")
-    cite: str = option(kinds.CITATION, "")
-    dtype: str | None = option(kinds.DTYPE)
-    tile: str | None = option(kinds.TILE)
-    routing: tuple[RoutingTable | str, ...] = option(kinds.ROUTINGS, ())
+    cite: str = option(CITATION, "")
+    dtype: str | None = option(DTYPE)
+    tile: str | None = option(TILE)
+    routing: tuple[RoutingTable | str, ...] = option(ROUTINGS, ())
     names: tuple[str, ...] = option(options.TEXTS, ())
     setup: Mapping[str, Any] = field(default_factory=dict)
     version: str | None = option(options.TEXT, is_stored=False)
@@ -131,8 +131,8 @@ class DatasetEntry:
     path: Path = option(options.PATH)
     title: str = option(options.TEXT, "")
     name: str = option(options.TEXT, "")
-    metrics: tuple[str, ...] = option(kinds.METRICS, ())
-    inputs: str | None = option(kinds.INPUTS)
+    metrics: tuple[str, ...] = option(METRICS, ())
+    inputs: str | None = option(INPUTS)
     sets: tuple[str, ...] = option(options.NAMES, ())
 
     def __post_init__(self) -> None:

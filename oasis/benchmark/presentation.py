@@ -6,8 +6,9 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 
 from oasis.benchmark.leaderboard.cells import OF_METHODS, PSNR_TO_DENSE
+from oasis.benchmark.options import nested
 from oasis.core import options
-from oasis.core.options import Kind, check_options, nested, option
+from oasis.core.options import Kind, check_options, option
 from oasis.errors import UserError
 from oasis.score import registry
 

@@ -11,13 +11,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from oasis.benchmark import kinds
 from oasis.benchmark.entries import DATASETS, DatasetEntry, MethodEntry
-from oasis.benchmark.kinds import DEFAULT_METRICS
 from oasis.benchmark.leaderboard.columns import dataset_metrics, metrics_named
+from oasis.benchmark.options import DEFAULT_METRICS, DTYPE, INPUTS, LISTS, METRICS, ROUTINGS, TILE, nested
 from oasis.benchmark.presentation import Figures, Tables
 from oasis.core import options
-from oasis.core.options import COUNT, SWITCH, Kind, check_options, nested, option
+from oasis.core.options import COUNT, SWITCH, Kind, check_options, option
 from oasis.core.runs.dist import Engine
 from oasis.core.runs.limits import available_cpus
 from oasis.core.vary import Lists, check_names
@@ -119,7 +118,7 @@ class BenchRequest:
         options.NAMES, (), group="subsets", usage="--sets NAMES  only these test sets, such as reds4,udm10"
     )
     inputs: str | None = option(
-        kinds.INPUTS,
+        INPUTS,
         group="experts",
         usage="--inputs NAMES  low-quality inputs as named by `oasis datasets show`, such as bi,bd, dove or all, or "
         "the name of your own LQ folder (default: one per test set)",
@@ -129,7 +128,7 @@ class BenchRequest:
         options.integer(2), group="subsets", usage="--limit N  only the first N frames of each clip; the table says so"
     )
     metrics: tuple[str, ...] = option(
-        kinds.METRICS,
+        METRICS,
         (),
         group="experts",
         usage="--metrics NAMES  metrics from `oasis metrics`, or FILE.py:FUNCTION for your own, instead of those that "
@@ -173,19 +172,19 @@ class BenchRequest:
     study_heads: bool = option(SWITCH, False)
     methods: tuple[MethodEntry, ...] = option(Kind("a list of methods", tuple), ())
     dtype: str | None = option(
-        kinds.DTYPE,
+        DTYPE,
         group="protocol",
         usage="--dtype DTYPE  float32, bfloat16 or float16 (default: the model's; bfloat16 for OASIS and DOVE on a "
         "GPU)",
     )
     tile: str | None = option(
-        kinds.TILE,
+        TILE,
         group="protocol",
         usage="--tile TxHxW  frames per chunk and LQ pixels per tile, or 'whole' (default: whole, except for OASIS and "
         "key frames)",
     )
     routing: tuple[RoutingTable | str, ...] = option(
-        kinds.ROUTINGS,
+        ROUTINGS,
         (),
         group="protocol",
         usage="--routing FILE  routing.json from `oasis profile`, HEADS.csv:RULE with a rule of `oasis route` (add "
@@ -198,7 +197,7 @@ class BenchRequest:
         group="scripts",
         usage="--names PAIR  OUTPUT=CLIP or a template such as '{clip}_x4'; repeatable; before any --method, for all",
     )
-    vary: Lists = option(kinds.LISTS, {})
+    vary: Lists = option(LISTS, {})
     controls: int = option(
         options.integer(0, MAX_CONTROLS),
         0,

@@ -85,17 +85,6 @@ def usage_of(record: Any, group: str = "") -> str:
     return "\n".join(entry.metadata["usage"] for entry in fields(record) if entry.metadata.get("group") == group)
 
 
-def kinds_of(record: Any) -> dict[str, Kind]:
-    """Return the kinds of the stored options of a dataclass."""
-    return {entry.name: entry.metadata["kind"] for entry in fields(record) if entry.metadata and entry.compare}
-
-
-def given_options(record: Any) -> dict[str, Any]:
-    """Return the stored options of a dataclass that differ from their defaults."""
-    defaults = {entry.name: entry.metadata.get("default") for entry in fields(record)}
-    return {name: value for name in kinds_of(record) if (value := getattr(record, name)) != defaults[name]}
-
-
 def check_options(record: Any) -> None:
     """Convert the options of a frozen dataclass in place. Raises OptionError."""
     for entry in fields(record):
@@ -129,12 +118,6 @@ def matching(pattern: str, expected: str) -> Kind:
 def one_of(*words: str) -> Kind:
     """Return the kind of some words."""
     return Kind(f"one of {', '.join(words)}", lambda word: require(word, word in words))
-
-
-def nested(record: type) -> Kind:
-    """Return the kind of a dataclass."""
-    expected = f"a mapping with the keys {', '.join(kinds_of(record))}"
-    return Kind(expected, lambda value: require(value, isinstance(value, record)), record=record)
 
 
 def _texts(value: Any) -> tuple[str, ...]:

@@ -10,10 +10,11 @@ import yaml
 
 from oasis.benchmark.entries import SETUP, DatasetEntry, MethodEntry, SourceKind
 from oasis.benchmark.experiment import legacy_file
+from oasis.benchmark.options import given_options, kinds_of
 from oasis.benchmark.request import BenchRequest
 from oasis.core import files
 from oasis.core.files import records
-from oasis.core.options import Kind, given_options, kinds_of
+from oasis.core.options import Kind
 from oasis.errors import UserError, suggest_word
 
 NAME = "experiment.yaml"

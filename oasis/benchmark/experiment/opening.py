@@ -11,6 +11,7 @@ from oasis.benchmark.entries import MethodEntry
 from oasis.benchmark.experiment import folders, paths, variables
 from oasis.benchmark.experiment.file import NAME, read_experiment
 from oasis.benchmark.experiment.record import RunRecord
+from oasis.benchmark.options import kinds_of
 from oasis.benchmark.request import BenchRequest
 from oasis.core import options
 from oasis.errors import UserError
@@ -73,7 +74,7 @@ def _overridden(
     if not workdir.is_dir():
         raise UserError(f"{path}: workdir is {stored.workdir}, which is no folder; enter the one that has the code")
     is_elsewhere = not given.out.exists() or not given.out.samefile(folder)
-    if is_elsewhere and (given.methods or not names.isdisjoint(options.kinds_of(BenchRequest))):
+    if is_elsewhere and (given.methods or not names.isdisjoint(kinds_of(BenchRequest))):
         stored = replace(stored, name="")  # it has become another experiment
     overridden = {name: getattr(BenchRequest(), name) for name in names & {"metrics", "inputs"}}
     stored = replace(stored, data=tuple(replace(entry, **overridden) for entry in stored.data))

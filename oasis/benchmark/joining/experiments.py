@@ -14,13 +14,12 @@ from oasis.benchmark.experiment.file import NAME, as_yaml, experiment_text, read
 from oasis.benchmark.experiment.record import RunRecord, key_of_entry, key_of_settings
 from oasis.benchmark.joining.scores import Union
 from oasis.benchmark.joining.sources import Source
-from oasis.benchmark.kinds import DEFAULT_METRICS
 from oasis.benchmark.leaderboard import datasets
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow, reported_text
+from oasis.benchmark.options import DEFAULT_METRICS, given_options
 from oasis.benchmark.presentation import Tables
 from oasis.benchmark.request import BenchRequest
 from oasis.core import files, runs
-from oasis.core.options import given_options
 from oasis.core.runs.store import Store
 
 Item = TypeVar("Item")

@@ -1,7 +1,8 @@
-"""The kinds of values that only the options of a benchmark take."""
+"""The options of an experiment's file, and the kinds of values that only a benchmark takes."""
 
 import os
 from collections.abc import Iterable, Mapping
+from dataclasses import fields
 from typing import Any
 
 from oasis.benchmark.leaderboard import cells
@@ -12,6 +13,23 @@ from oasis.score import registry
 
 DEFAULT_METRICS = "default"
 """Among the metrics, it stands for those of each dataset's protocol."""
+
+
+def kinds_of(record: Any) -> dict[str, Kind]:
+    """Return the kinds of the stored options of a dataclass."""
+    return {entry.name: entry.metadata["kind"] for entry in fields(record) if entry.metadata and entry.compare}
+
+
+def given_options(record: Any) -> dict[str, Any]:
+    """Return the stored options of a dataclass that differ from their defaults."""
+    defaults = {entry.name: entry.metadata.get("default") for entry in fields(record)}
+    return {name: value for name in kinds_of(record) if (value := getattr(record, name)) != defaults[name]}
+
+
+def nested(record: type) -> Kind:
+    """Return the kind of a dataclass."""
+    expected = f"a mapping with the keys {', '.join(kinds_of(record))}"
+    return Kind(expected, lambda value: require(value, isinstance(value, record)), record=record)
 
 
 def variable(kind: Kind) -> Kind:
