@@ -103,9 +103,9 @@ def test_slow_methods_on_a_cpu_and_custom_metrics_are_scored_alone():
     assert outputs_per_job(LAPTOP, 2, replace(SUPPLIED, metrics=("psnr@y", "mine@own"))) == [1] * 6
 
 
-@pytest.mark.parametrize(("memory", "together"), [(64, 7), (3, 2), (2, 1)])
+@pytest.mark.parametrize(("memory", "together"), [(64, 7), (3.5, 2), (2, 1)])
 def test_twenty_methods_share_only_as_much_as_the_memory_allows(memory, together):
-    resources = replace(LAPTOP, memory=memory * GB)
+    resources = replace(LAPTOP, memory=int(memory * GB))
     counts = outputs_per_job(resources, 2, methods=range(20))
     planned = forecast(resources, 2, SUPPLIED, range(20))
     assert sum(counts) == 40 and max(counts) == together
