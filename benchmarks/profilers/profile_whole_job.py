@@ -128,7 +128,7 @@ def profile_whole_job(
         folder = Path(name)
         write_job(folder, paths, methods, frames)
         of_loop = KEEPING_MEMORY | {"OMP_NUM_THREADS": str(workers), "CUDA_VISIBLE_DEVICES": ""}
-        runs = {"loop": measure([Path(__file__).absolute(), *clips, "--loop", folder], folder, of_loop)}
+        runs = {"loop": measure([Path(__file__).absolute(), folder, "--loop", folder], folder, of_loop)}
         runs |= {side: measure(bench, folder, {"OMP_NUM_THREADS": "1"}) for side in ("bench", "second run")}
         differences = largest_differences(folder, json.loads(runs["loop"].output.splitlines()[-1]))
     table = pd.DataFrame([{"side": side, **run._asdict()} for side, run in runs.items()]).drop(columns="output")
