@@ -107,7 +107,8 @@ def test_the_whole_job_gives_the_values_of_the_loop(tmp_path, monkeypatch, capsy
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet")))
     clip, out = tmp_path / "clip.mkv", tmp_path / "rows.csv"
     write_clip(clip, frames_to_tensor(builtin.render_clip("chelsea-zoom", frames=2, height=96, width=128).hr), fps=25)
-    assert run(monkeypatch, "profile_whole_job.py", str(clip), "--methods", "2", "--csv", str(out)) == 0
+    monkeypatch.chdir(tmp_path)
+    assert run(monkeypatch, "profile_whole_job.py", clip.name, "--methods", "2", "--csv", str(out)) == 0
     differences = re.findall(r"@\w+ ([^,\s]+)", capsys.readouterr().out)
     assert len(differences) == 3 and max(map(float, differences)) < 2e-3
     assert list(read_csv(out)["side"]) == ["loop", "bench", "second run"]
