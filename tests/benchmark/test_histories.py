@@ -183,7 +183,7 @@ def table_of(result):
         column.key: cell.exact for column, cell in zip(table.columns, line.cells, strict=True) if column.key != "time"
     }
     values = list(csv.DictReader(io.StringIO((result.out / "table.csv").read_text())))
-    values = [{**row, "runtime_s_per_frame": ""} for row in values]
+    values = [{**row, "runtime_s_per_frame": "", "file_to_file_seconds_per_frame": ""} for row in values]
     return table.title, line.title, cells, values, result.complete
 
 

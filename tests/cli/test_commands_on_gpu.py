@@ -49,6 +49,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("dtype", [pytest.param("float32", marks=pytest.mark.exhaustive), "bfloat16"])
+@pytest.mark.usefixtures("default_tf32")
 def test_flops_times_a_model(dtype: str, capsys: pytest.CaptureFixture[str]) -> None:
     options = f"--size 2x16x16 --time --rounds 1 --dtype {dtype} --device cuda --csv cost.csv"
     assert main(["flops", "--model", "net.py:Net", *options.split()]) == 0
