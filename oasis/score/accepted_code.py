@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "360aca191ae9"
+ACCEPTED_CODE = "bf64fd1d3bec"

@@ -39,6 +39,7 @@ _OPTIONS = {"format_whitelist": ",".join(av.formats_available - _NO_VIDEOS), "pa
 # Magic bytes of non-TIFF camera raw formats: Canon, Fujifilm, Minolta, Olympus, Panasonic and Sigma.
 _RAW = (b"\0\0\0\x18ftypcrx", b"II\x1a\0\0\0HEAP", b"FUJIFILMCCD", b"\0MRM", b"IIR", b"MMOR", b"IIU\0", b"FOVb")
 _LOGGING = threading.Lock()
+_QUIET = -8  # AV_LOG_QUIET
 # Brands of files that contain an animation as well as a still image (ISO/IEC 23008-12, and AVIF).
 _SEQUENCES = ("avis", "msf1", "hevc", "hevx")
 # Magic bytes of ZIP, RAR, 7z, gzip, bzip2, xz and Zstandard.
@@ -82,7 +83,7 @@ def announced_frame_count(container: InputContainer, video: VideoStream) -> int:
 
 def ffmpeg_description(container: Any) -> str:  # Any, because PyAV's stub lacks dumps_format
     """Return the description that `ffmpeg -i` prints, which has facts that PyAV does not offer."""
-    with _LOGGING:
+    with _LOGGING, av.logging.Capture(local=False):  # discards what other threads log meanwhile
         level = av.logging.get_level()
         skips = av.logging.get_skip_repeated()
         av.logging.set_level(av.logging.VERBOSE)
@@ -91,9 +92,12 @@ def ffmpeg_description(container: Any) -> str:  # Any, because PyAV's stub lacks
         try:
             return container.dumps_format()
         finally:
-            av.logging.set_level(level)
-            av.logging.set_libav_level(av.logging.INFO)  # FFmpeg's default; PyAV cannot read the old level
             av.logging.set_skip_repeated(skips)
+            av.logging.set_libav_level(_QUIET)
+            # At the level None, PyAV prints a traceback for each message that another thread has begun to log.
+            av.logging.set_level(_QUIET if level is None else level)
+            if level in (None, _QUIET):
+                av.logging.restore_default_callback()  # PyAV's would make the threads of a decoder wait for the GIL
 
 
 def chroma_location(container: InputContainer, video: VideoStream) -> str:

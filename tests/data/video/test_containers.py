@@ -1,13 +1,14 @@
 """Videos of many containers: cropped, trimmed without encoding, cut off, joined from parts; made here by ffmpeg."""
 
 import struct
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import av
 import pytest
 from made import AUDIO_INPUT, GREY, VIDEO_INPUT, boxed, encode, packets, upscaled, write_with_ffmpeg
 
-from oasis.data.video import ffmpeg, source
+from oasis.data.video import containers, ffmpeg, source
 from oasis.data.video.source import count_frames, describe_source
 from oasis.data.video.target import choose_target
 
@@ -120,3 +121,29 @@ def test_a_video_is_opened_once_to_be_described_and_once_for_what_lies_beside(
         )
     choose_target(tmp_path / "o.mkv", describe_source(video_file), scale=2)
     assert calls == ["open", "open", "run_ffmpeg"]
+
+
+def test_describing_a_video_does_not_disturb_other_threads(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    encoding = "-pix_fmt", "yuv420p", "-c:v", "libx264", "-chroma_sample_location", "center"
+    path = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, *encoding)
+
+    def describe(_: int) -> set[str]:
+        with containers.open_video(path) as opened:  # FFmpeg logs while it opens and closes a file
+            return {containers.chroma_location(*opened) for _ in range(50)}
+
+    with ThreadPoolExecutor(8) as pool:
+        assert set().union(*pool.map(describe, range(200))) == {"center"}
+    assert capfd.readouterr().err == ""
+
+
+def test_a_program_keeps_its_level_of_pyav_logging(tmp_path: Path) -> None:
+    path = encode(tmp_path / "a.mp4")
+    av.logging.set_level(av.logging.WARNING)
+    try:
+        describe_source(path)
+        with av.logging.Capture() as logged:
+            av.logging.log(av.logging.INFO, "own", "hidden")
+            av.logging.log(av.logging.WARNING, "own", "shown")
+    finally:
+        av.logging.set_level(None)
+    assert logged == [(av.logging.WARNING, "own", "shown")]
