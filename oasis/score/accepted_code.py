@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "bf64fd1d3bec"
+ACCEPTED_CODE = "df504c2f9916"

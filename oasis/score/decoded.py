@@ -115,9 +115,11 @@ class DecodedClip:
                 raise self._error
 
     def close(self) -> None:
-        """End the decoding, and with an error every wait for it."""
+        """End the decoding, and with an error every wait for it. The frames are freed at once."""
         with self._changed:
             self._error = CancelledError()
+            self._beginning = []  # the traceback of an error would keep them until the garbage collector runs
+            self._recent.clear()
             self._changed.notify_all()
 
     def __call__(self) -> Iterator[Pixels]:
@@ -213,6 +215,7 @@ class Decoders(contextlib.ExitStack):
     def open(self, path: Path, matrix: int | None, mask: Mask, grid: Grid, *, by_opencv: bool) -> DecodedClip:
         """Return a clip with the frames in `mask`, or all if that is None. `matrix` is that of an untagged video."""
         untagged = None if matrix is None else MATRICES[matrix]
+        threads = self._threads  # `self` in the closure would be a reference cycle
         if by_opencv:
             opencv.load_opencv()  # now, because its import changes `sys.path` while the metrics import theirs
 
@@ -220,7 +223,7 @@ class Decoders(contextlib.ExitStack):
             if by_opencv:
                 yield from itertools.compress(opencv.read_frames(path), mask or itertools.repeat(True))
             else:
-                yield from frame_arrays(path, untagged=untagged, keep_depth=True, mask=mask, threads=self._threads)
+                yield from frame_arrays(path, untagged=untagged, keep_depth=True, mask=mask, threads=threads)
 
         length = None if mask is None else sum(mask)
         return self._started((path, matrix, mask, grid, by_opencv), lambda: DecodedClip(read, grid, path, length))
