@@ -1,8 +1,9 @@
 """Measure how well files overlap with a GPU, in scoring and in inference. A wait that releases the GIL stands for it.
 
-A run without a wait decodes, hashes and checks the alignment; the decoding alone is timed in one thread. The wait of
-a network is as long as reading and writing. py-spy samples the GIL, if it is on the PATH. The last row has the real
-PSNR, and compares clips of two lengths.
+The wait is as long as the work on files: decoding in one thread, or reading and writing. Both are timed in each round.
+A GPU works behind the thread that launches its kernels, so the metrics' waits are queued; a row with waits that
+block is given too. A network's wait always blocks, and arithmetic on its output is looked up. py-spy samples the GIL,
+if it is on the PATH. The last row has the real PSNR, and compares clips of two lengths.
 
 Arguments:
     clip PATH          a video or a folder of frames, which are resized
@@ -10,7 +11,7 @@ Arguments:
     --frames N=100     the most frames
     --methods N=1      how many outputs are scored together
     --mp4              store the clips as H.264 instead of PNG
-    --rounds N=3       the least value of so many rounds is reported
+    --rounds N=3       the median of so many rounds is reported
     --csv OUT.csv      also write the rows to this file
 """
 
@@ -25,6 +26,7 @@ from collections import deque, namedtuple
 from collections.abc import Callable, Iterator
 from functools import partial, reduce
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import numpy as np
@@ -32,6 +34,8 @@ import pandas as pd
 import torch
 from PIL import Image
 from result_rows import append_rows, software_and_cores
+from torch.overrides import TorchFunctionMode
+from torch.utils._pytree import tree_leaves
 
 import oasis
 from oasis.benchmark.datasets.discovery import find_datasets
@@ -45,25 +49,74 @@ from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
 from oasis.networks.base import SingleImage
 from oasis.networks.loaded import LoadedModel
+from oasis.score.devices import torch_threads
 from oasis.score.metrics import perceptual, pixel
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_outputs
 from oasis.upscaling.planning import upscale_file
 
 SAMPLES_PER_SECOND = 200
+METRICS = ("psnr", "ssim", "lpips")
+QUEUED_FRAMES = 2
+"""By so many frames the launching thread may be ahead of the GPU."""
+DISTINCT_OUTPUTS = 8
 Seconds = namedtuple("Seconds", "wall of_thread cpu")
 
 
-def least_seconds(call: Callable[[Path], object], rounds: int, name: str = "") -> Seconds:
+class DeviceQueue:
+    """Stands for a GPU that needs `seconds` for so many `calls`. The caller may be `ahead` by some, until the last."""
+
+    def __init__(self, seconds: float, calls: int, ahead: int) -> None:
+        self._each, self._left, self._ahead = seconds / calls, calls, ahead
+        self._idle_at = 0.0
+
+    def launch(self) -> None:
+        """Queue a call."""
+        now = time.perf_counter()
+        self._idle_at = max(now, self._idle_at) + self._each
+        self._left -= 1
+        time.sleep(max(0.0, self._idle_at - now - self._each * min(self._ahead, self._left)))
+
+
+class CachedArithmetic(TorchFunctionMode):
+    """Computes each function of some tensors, and of its own results, only once. A GPU would spare the host that."""
+
+    def __init__(self, tensors: list[torch.Tensor]) -> None:
+        super().__init__()
+        self._known = {id(tensor): tensor for tensor in tensors}
+        self._results: dict[object, object] = {}
+
+    def __torch_function__(self, function: Callable[..., Any], _: object, args: Any = (), kwargs: Any = None) -> object:
+        if not args or id(args[0]) not in self._known:
+            return function(*args, **kwargs or {})
+        key = function, str(kwargs), *(id(value) if torch.is_tensor(value) else str(value) for value in args)
+        if key not in self._results:
+            result = self._results[key] = function(*args, **kwargs or {})
+            self._known |= {id(part): part for part in tree_leaves(result) if torch.is_tensor(part)}
+        return self._results[key]
+
+
+class WaitingNetwork(torch.nn.Module):
+    """Returns given frames in turn, each after `seconds`."""
+
+    def __init__(self, outputs: list[torch.Tensor]) -> None:
+        super().__init__()
+        self.seconds = 0.0
+        self._outputs = itertools.cycle(outputs)
+
+    def forward(self, _: torch.Tensor) -> torch.Tensor:
+        """Wait."""
+        time.sleep(self.seconds)
+        return next(self._outputs)
+
+
+def timed(call: Callable[[Path], object], name: str = "") -> Seconds:
     """Time a function, which gets an empty folder, or a `name` in one."""
     clocks = time.perf_counter, time.thread_time, time.process_time
-    measured = []
-    for _ in range(rounds):
-        with tempfile.TemporaryDirectory() as folder:
-            start = np.array([clock() for clock in clocks])
-            call(Path(folder, name))
-            measured.append([clock() for clock in clocks] - start)
-    return Seconds(*np.min(measured, axis=0))
+    with tempfile.TemporaryDirectory() as folder:
+        start = np.array([clock() for clock in clocks])
+        call(Path(folder, name))
+        return Seconds(*[clock() for clock in clocks] - start)
 
 
 def gil_seconds(call: Callable[[Path], object], samples: Path) -> float:
@@ -72,7 +125,7 @@ def gil_seconds(call: Callable[[Path], object], samples: Path) -> float:
     options = f"record --gil --nonblocking --format raw --rate {SAMPLES_PER_SECOND} --pid {os.getpid()}".split()
     with subprocess.Popen(["py-spy", *options, "--output", samples], stdout=subprocess.DEVNULL) as sampler:
         time.sleep(1)
-        least_seconds(call, 1)
+        timed(call)
         sampler.send_signal(signal.SIGINT)
     return sum(int(line.rpartition(" ")[2]) for line in samples.read_text().splitlines()) / SAMPLES_PER_SECOND
 
@@ -86,64 +139,64 @@ def read(clips: list[Path], _: Path) -> int:
     return sum(1 for clip in clips for _ in frame_arrays(clip))
 
 
-def scoring(gt: Path, outputs: list[Path], pairs: int, rounds: int) -> Iterator[tuple[str, float]]:
-    def wait(batch: torch.Tensor, *_: object, **__: object) -> torch.Tensor:
-        time.sleep(total_wait / pairs / 3)
-        return torch.ones(len(batch))
+def scoring(gt: Path, outputs: list[Path], pairs: int) -> Iterator[tuple[str, float]]:
+    def score(seconds: float, ahead: int, out: Path) -> None:
+        queue = DeviceQueue(seconds, len(METRICS) * pairs, ahead)
 
-    def score(out: Path) -> None:
-        requests = (ScoreRequest(outputs=path.parent, gt=gt.parent, metrics="psnr,ssim,lpips") for path in outputs)
-        assert all(method.outcome.complete for method in score_outputs(*requests, out=out))
+        def wait(batch: torch.Tensor, *_: object, **__: object) -> torch.Tensor:
+            queue.launch()
+            return torch.ones(len(batch))
 
-    with (
-        mock.patch.dict(pixel.PROTOCOLS, dict.fromkeys(("psnr@y", "ssim@y"), pixel.Protocol(lambda x: x, wait))),
-        mock.patch.object(perceptual, "_lpips", lambda name, network, region, batch, gt: wait(batch)),
-    ):
-        total_wait = 0.0
-        total_wait = least_seconds(score, rounds).wall
-        yield "scoring: run / wait as long as a run without one", least_seconds(score, rounds).wall / total_wait
-        total_wait = least_seconds(partial(read, [gt, *outputs]), rounds).wall
-        run = least_seconds(score, rounds)
-        yield "scoring: run / wait as long as the decoding", run.wall / total_wait
-        yield "scoring: ms of decoding per pair", 1000 * total_wait / pairs
-        yield "scoring: ms of the launching thread per pair", 1000 * run.of_thread / pairs
-        yield "scoring: ms under the GIL per pair", 1000 * gil_seconds(score, gt.parents[1] / "samples") / pairs
+        requests = (ScoreRequest(outputs=path.parent, gt=gt.parent, metrics=",".join(METRICS)) for path in outputs)
+        with (
+            mock.patch.dict(pixel.PROTOCOLS, dict.fromkeys(("psnr@y", "ssim@y"), pixel.Protocol(lambda x: x, wait))),
+            mock.patch.object(perceptual, "_lpips", lambda name, network, region, batch, gt: wait(batch)),
+        ):
+            assert all(method.outcome.complete for method in score_outputs(*requests, out=out))
+
+    decoding = timed(partial(read, [gt, *outputs])).wall
+    queued = partial(score, decoding, QUEUED_FRAMES * len(METRICS) * len(outputs))
+    run = timed(queued)
+    yield "scoring: run / wait", run.wall / decoding
+    yield "scoring: run / wait that blocks", timed(partial(score, decoding, 0)).wall / decoding
+    yield "scoring: ms of decoding per pair", 1000 * decoding / pairs
+    yield "scoring: ms of the launching thread per pair", 1000 * run.of_thread / pairs
+    yield "scoring: ms under the GIL per pair", 1000 * gil_seconds(queued, gt.parents[1] / "samples") / pairs
 
 
-def further_pair(roots: list[Path], names: list[str], rounds: int) -> Iterator[tuple[str, float]]:
+def further_pair(roots: list[Path], names: list[str]) -> Iterator[tuple[str, float]]:
     def bench(root: Path, out: Path) -> None:
         methods = {name: root / name for name in names}
         oasis.bench(methods, data=root / "gt", metrics="psnr", device="cpu", out=out)
 
-    short, long = (least_seconds(partial(bench, root), rounds).cpu for root in roots)
-    decoding = least_seconds(partial(read, [next((roots[0] / name).iterdir()) for name in ("gt", *names)]), rounds)
+    short, long = (timed(partial(bench, root)).cpu for root in roots)
+    decoding = timed(partial(read, [next((roots[0] / name).iterdir()) for name in ("gt", *names)]))
     yield "oasis bench: CPU time of a further pair with PSNR / decoding", (long - short) / decoding.cpu
 
 
-def inference(lq: Path, gt: Path, rounds: int) -> Iterator[tuple[str, float]]:
-    frames = list(map(frames_to_tensor, frame_arrays(gt)))
-    outputs = itertools.cycle([frame[None] / 255 for frame in frames[:8]])
-
-    class Wait(torch.nn.Module):
-        def forward(self, _: torch.Tensor) -> torch.Tensor:
-            time.sleep(wait / len(frames))
-            return next(outputs)
-
-    model = LoadedModel(model=SingleImage("wait", 4, Wait()), name="wait", weights_sha256="")
+def inference(lq: Path, gt: Path) -> Iterator[tuple[str, float]]:
     (clip,) = PreparedDataset(find_datasets(gt.parents[1])[0], None, gt.parents[2] / "work").clips
+    count = clip.size.frames
+    frames = list(map(frames_to_tensor, itertools.islice(frame_arrays(gt), DISTINCT_OUTPUTS)))
+    outputs = [frame[None] / 255 for frame in frames]
+    network = WaitingNetwork(outputs)
+    model = LoadedModel(model=SingleImage("wait", 4, network), name="wait", weights_sha256="")
     commands: dict[str, tuple[str, Callable[[Path], object]]] = {
         "upscale": (gt.name, lambda path: upscale_file(model, lq, path)),
         "bench": ("stored.mkv", lambda path: write_output(model, InferenceProtocol(), clip, path, "wait")),
     }
-    wait, inputs = 0.0, list(map(frames_to_tensor, frame_arrays(lq)))
-    to_levels = least_seconds(lambda _: deque(upscale(model, InferenceProtocol(), inputs), 0), rounds).wall
+    inputs, arithmetic = list(map(frames_to_tensor, frame_arrays(lq))), CachedArithmetic(outputs)
     for command, (name, run) in commands.items():
-        writing = least_seconds(partial(write_clip, frames=frames, fps=25, fast=True), rounds, name)
-        files = least_seconds(partial(read, [lq]), rounds).wall + writing.wall
-        wait = max(0.0, files - to_levels)  # a GPU does that too
-        seconds = least_seconds(run, rounds, name)
-        yield f"oasis {command}: ms of reading and writing per frame", 1000 * files / len(frames)
-        yield f"oasis {command}: inference / wait", seconds.wall / (to_levels + wait)
+        write = partial(write_clip, frames=itertools.islice(itertools.cycle(frames), count), fps=25, fast=True)
+        files = timed(partial(read, [lq])).wall + timed(write, name).wall
+        with torch_threads(1), arithmetic:
+            network.seconds = 0.0
+            timed(run, name)  # fills the cache
+            in_memory = timed(lambda _: deque(upscale(model, InferenceProtocol(), inputs), 0)).wall
+            network.seconds = max(0.0, files - in_memory) / count  # a GPU does the arithmetic on inputs too
+            seconds = timed(run, name).wall
+        yield f"oasis {command}: ms of reading and writing per frame", 1000 * files / count
+        yield f"oasis {command}: inference / wait", seconds / files
 
 
 def profile_overlap(
@@ -158,12 +211,12 @@ def profile_overlap(
         for name, steps in (sizes | {"gt": [size], "lq": [small]}).items():
             write_resized(root / name / file, images, steps)
             write_resized(twice / name / file, images + images[::-1], steps)
-        rows = [
-            *scoring(root / "gt" / file, [root / name / file for name in sizes], methods * len(images), rounds),
-            *inference(root / "lq" / file, root / "gt" / file, rounds),
-            *further_pair([root, twice], list(sizes), rounds),
-        ]
-    table = pd.DataFrame(rows, columns=["quantity", "value"])
+        rows: list[tuple[str, float]] = []
+        for _ in range(rounds):
+            rows += scoring(root / "gt" / file, [root / name / file for name in sizes], methods * len(images))
+            rows += inference(root / "lq" / file, root / "gt" / file)
+            rows += further_pair([root, twice], list(sizes))
+    table = pd.DataFrame(rows, columns=["quantity", "value"]).groupby("quantity", sort=False, as_index=False).median()
     print(table.to_string(index=False, float_format="%.2f"))
     case = {"height": height, "frames": len(images), "methods": methods, "format": "mp4" if mp4 else "png"}
     append_rows(csv, table.assign(**case, **software_and_cores("torch", "av")))

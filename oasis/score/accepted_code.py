@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "df504c2f9916"
+ACCEPTED_CODE = "b0c8abe0fec1"

@@ -148,7 +148,8 @@ def _compare(opened: JobClips, *, of_all_frames: bool) -> Comparison:
     inspection = Inspection(output=output, reference=other)
     if not (finding := _why_unchecked(opened)):
         read_reference = clips[1] if is_final else clips[1].beginning
-        inspection = measure_alignment(sketches[0], sketches[1], read_reference, degraded=opened.other == "lq")
+        with opened.decoders.checking:
+            inspection = measure_alignment(sketches[0], sketches[1], read_reference, degraded=opened.other == "lq")
         inspection = replace(inspection, output=output, reference=other)
         fitting = matrix.fitting_matrices(inspection.colour, _guessed_matrices(opened), opened.stated.matrix)
         if fitting != opened.stated.matrix:

@@ -98,7 +98,7 @@ def score_together(outputs: Sequence[Scoring]) -> list[ClipScores]:
         threadpool_limits(job.threads, "blas"),  # its idle threads spin, and take the cores from the decoders
         sharing.between_outputs(len(outputs)),
         thread_pool(3 * len(outputs)) as pool,  # for the steps of each output, and for its two checks beside them
-        Decoders(job.device) as decoders,
+        Decoders(job.device, len(outputs)) as decoders,
     ):
         steps = [_score(output, decoders, pool) for output in outputs]
         states = list(pool.map(_advance, steps))

@@ -30,9 +30,12 @@ The metrics work on the last of them while the alignment of all frames is checke
 Mask = tuple[bool, ...] | None
 
 
-def decoding_threads(device: str) -> int:
-    """Return how many frames of a clip are decoded at a time. On a CPU, other jobs and the metrics need the cores."""
-    return min(2 if device == "cpu" else 8, limits.available_cpus())
+def decoding_threads(device: str, clips: int = 1) -> int:
+    """Return how many frames of each clip are decoded at a time. On a CPU, other jobs and the metrics need the cores.
+
+    The clips share the cores. A thread that loses its core while it holds the GIL stops all others.
+    """
+    return min(2 if device == "cpu" else 8, math.ceil(limits.available_cpus() / clips))
 
 
 class Grid(NamedTuple):
@@ -73,9 +76,9 @@ class DecodedClip:
         self._ahead = 0
         self._decoded = 0
         self._wanted: float = 0
-        self._has_ended = False
         self._error: BaseException | None = None
         self._changed = threading.Condition()
+        self._ended = threading.Event()  # whoever waits for it is not woken by every frame
 
     def decode(self) -> None:
         """Decode all frames, as the readers advance. This is the work of the clip's thread."""
@@ -88,7 +91,7 @@ class DecodedClip:
         except BaseException as error:  # the readers raise it
             self._error = error
         with self._changed:
-            self._has_ended = True
+            self._ended.set()
             self._changed.notify_all()
 
     def _add(self, frame: Pixels) -> None:
@@ -110,7 +113,7 @@ class DecodedClip:
             if wanted > self._wanted:
                 self._wanted = wanted
                 self._changed.notify_all()
-            self._changed.wait_for(lambda: condition() or self._has_ended or self._error)
+            self._changed.wait_for(lambda: condition() or self._ended.is_set() or self._error)
             if self._error and not condition():
                 raise self._error
 
@@ -120,6 +123,7 @@ class DecodedClip:
             self._error = CancelledError()
             self._beginning = []  # the traceback of an error would keep them until the garbage collector runs
             self._recent.clear()
+            self._ended.set()
             self._changed.notify_all()
 
     def __call__(self) -> Iterator[Pixels]:
@@ -155,6 +159,7 @@ class DecodedClip:
 
     def wait_for_end(self) -> None:
         """Wait until other readers have let it decode all frames."""
+        self._ended.wait()
         self._wait_for(lambda: False)
 
     def hashed(self) -> HashingFrames:
@@ -197,11 +202,17 @@ class Decoders(contextlib.ExitStack):
 
     Args:
         device: Where the metrics run.
+        outputs: How many are read at a time, beside their ground truth.
+
+    Attributes:
+        threads: How many frames of each clip are decoded at a time.
+        checking: Held during an alignment check. Its many small steps make several at a time compete for the GIL.
     """
 
-    def __init__(self, device: str) -> None:
+    def __init__(self, device: str, outputs: int = 1) -> None:
         super().__init__()
-        self._threads = decoding_threads(device)
+        self.threads = decoding_threads(device, outputs + 1)
+        self.checking = threading.Semaphore(min(2, self.threads))
         self._shared: dict[object, DecodedClip] = {}
         self._render = functools.cache(functools.partial(builtin.render_clip, degraded=False))
         self._lock = threading.RLock()
@@ -215,7 +226,7 @@ class Decoders(contextlib.ExitStack):
     def open(self, path: Path, matrix: int | None, mask: Mask, grid: Grid, *, by_opencv: bool) -> DecodedClip:
         """Return a clip with the frames in `mask`, or all if that is None. `matrix` is that of an untagged video."""
         untagged = None if matrix is None else MATRICES[matrix]
-        threads = self._threads  # `self` in the closure would be a reference cycle
+        threads = self.threads  # `self` in the closure would be a reference cycle
         if by_opencv:
             opencv.load_opencv()  # now, because its import changes `sys.path` while the metrics import theirs
 

@@ -36,9 +36,10 @@ class Refuted(Exception):
 
 def measure_together(proposals: Sequence[Proposal]) -> list[Outcome]:
     """Return for each comparison the results of its job's metrics, or why its frames could not all be scored."""
-    job = proposals[0].comparison.opened.job
+    opened = proposals[0].comparison.opened
+    job, threads = opened.job, min(STACKING_THREADS, opened.decoders.threads)
     outputs = [_Output(proposal) for proposal in proposals]
-    steps = map_ahead(functools.partial(_to_frames, job.device), _read_in_step(outputs), STACKING_THREADS)
+    steps = map_ahead(functools.partial(_to_frames, job.device), _read_in_step(outputs), threads)
     total = max(output.frames for output in outputs)
     with contextlib.closing(read_ahead(steps, 1)) as ahead:
         for step in tqdm(ahead, job.clip, total, leave=False, unit="frame", delay=2, disable=None):

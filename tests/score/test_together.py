@@ -1,9 +1,11 @@
 """Outputs of one clip that are scored together share work, but never values or failures."""
 
+import gc
 import itertools
 import pkgutil
 import threading
 import time
+import weakref
 from collections import Counter
 from dataclasses import replace
 from unittest import mock
@@ -234,3 +236,24 @@ def test_evaluate_scores_baselines_together_and_again_alone_after_a_lost_job(gt,
         table = oasis.evaluate(gt ^ 1, gt, metrics="psnr", baselines={"b": gt ^ 2, "c": gt ^ 4}, strict=False)
     assert sizes == [3, 3, 1, 1, 1, 1]
     assert list(table["n_ok"]) == [1, 1, 0] and table["mean"][1] == alone["mean"][0]
+
+
+@pytest.mark.parametrize("is_aligned", [True, False])
+def test_frames_are_freed_without_the_garbage_collector(gt, tmp_path, monkeypatch, is_aligned):
+    (job,) = jobs_of(tmp_path, {"output": gt ^ 1 if is_aligned else gt[:, ::-1]}, "psnr")
+    references = []
+
+    def read(*args, **options):
+        for frame in frame_arrays(*args, **options):
+            references.append(weakref.ref(frame))
+            yield frame
+
+    monkeypatch.setattr(decoded, "frame_arrays", read)
+    gc.disable()
+    try:
+        (scores,) = together([job])
+        kept = sum(reference() is not None for reference in references)
+    finally:
+        gc.enable()
+    assert bool(scores.mismatch) != is_aligned and len(references) == 2 * FRAMES
+    assert kept == 0 if is_aligned else kept < FRAMES

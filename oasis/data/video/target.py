@@ -321,7 +321,7 @@ def _write_png(path: Path, pixels: ndarray, target: Target) -> None:
     """Write a PNG of any size and depth: ffmpeg allows no more than 268 million pixels, and Pillow no 16-bit RGB."""
     samples = _round_to_depth(pixels, target.bits)
     rows = samples.astype(samples.dtype.newbyteorder(">"), order="C").view(np.uint8).reshape(target.height, -1)
-    packed = zlib.compressobj(3)
+    packed = zlib.compressobj(1)  # level 3 takes twice as long, and saves less than a tenth
     header = struct.pack(">IIBBBBB", target.width, target.height, 8 * samples.itemsize, 2, 0, 0, 0)
     with path.open("wb") as file:
         file.write(b"\x89PNG\r\n\x1a\n" + encode_png_chunk(b"IHDR", header))

@@ -1,7 +1,7 @@
 """Convert frames between NumPy, torch and the range of networks."""
 
+import numpy as np
 import torch
-from einops import rearrange
 from jaxtyping import Float, Shaped, UInt8, UInt16
 from numpy import ndarray
 from torch import Tensor
@@ -10,8 +10,8 @@ from oasis.errors import UserError
 
 
 def frames_to_tensor(pixels: Shaped[ndarray, "*t h w 3"]) -> Shaped[Tensor, "*t 3 h w"]:
-    """Convert one or more frames from NumPy to torch."""
-    return rearrange(torch.from_numpy(pixels), "... h w c -> ... c h w").contiguous()
+    """Convert one or more frames from NumPy to torch. NumPy copies: torch's threads would wait for busy cores."""
+    return torch.from_numpy(np.ascontiguousarray(np.moveaxis(pixels, -1, -3)))
 
 
 def to_network(frames: UInt8[Tensor, "t 3 h w"] | UInt16[Tensor, "t 3 h w"]) -> Float[Tensor, "t 3 h w"]:
