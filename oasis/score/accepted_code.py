@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "b0c8abe0fec1"
+ACCEPTED_CODE = "65da9e724bdf"

@@ -139,7 +139,8 @@ def _sampled_frame(frame: UInt8[ndarray, "h w 3"], width: int, height: int) -> S
 
 def _thumbnail(frame: UInt8[ndarray, "h w *c"], factor: int) -> UInt8[ndarray, "v u *c"]:
     rows, columns = frame.shape[0] // factor, frame.shape[1] // factor
-    lines = frame[: rows * factor, : columns * factor].reshape(rows, factor, -1).sum(axis=1, dtype=np.float32)
+    cells = frame[: rows * factor, : columns * factor].reshape(rows, factor, -1)
+    lines = cells.sum(axis=1, dtype=np.min_scalar_type(255 * factor)).astype(np.float32)  # twice as fast as in floats
     by_channel = np.tile(np.eye(frame[0, 0].size, dtype=np.float32), (factor, 1))  # a sum over a short axis is slow
     means = lines.reshape(-1, len(by_channel)) @ by_channel / factor**2
     return np.rint(means).astype(np.uint8).reshape(rows, columns, *frame.shape[2:])
