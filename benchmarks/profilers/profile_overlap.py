@@ -1,9 +1,9 @@
 """Measure how well files overlap with a GPU, in scoring and in inference. A wait that releases the GIL stands for it.
 
-The wait is as long as the work on files: decoding in one thread, or reading and writing. Both are timed in each round.
-A GPU works behind the thread that launches its kernels, so the metrics' waits are queued; a row with waits that
-block is given too. A network's wait always blocks, and arithmetic on its output is looked up. py-spy samples the GIL,
-if it is on the PATH. The last row has the real PSNR, and compares clips of two lengths.
+The wait is as long as the work on files takes on one core: decoding, or reading and writing. That is timed in each
+round. A GPU works behind the thread that launches its kernels, so the metrics' waits are queued. A network's wait
+blocks, and the arithmetic on its output is looked up. Each ratio has a second row with a stricter wait. py-spy samples
+the GIL, if it is on the PATH. The last row has the real PSNR, and compares clips of two lengths.
 
 Arguments:
     clip PATH          a video or a folder of frames, which are resized
@@ -112,7 +112,7 @@ class WaitingNetwork(torch.nn.Module):
 
 def timed(call: Callable[[Path], object], name: str = "") -> Seconds:
     """Time a function, which gets an empty folder, or a `name` in one."""
-    clocks = time.perf_counter, time.thread_time, time.process_time
+    clocks = time.perf_counter, time.thread_time, lambda: time.process_time() + sum(os.times()[2:4])  # with ffmpeg
     with tempfile.TemporaryDirectory() as folder:
         start = np.array([clock() for clock in clocks])
         call(Path(folder, name))
@@ -188,15 +188,15 @@ def inference(lq: Path, gt: Path) -> Iterator[tuple[str, float]]:
     inputs, arithmetic = list(map(frames_to_tensor, frame_arrays(lq))), CachedArithmetic(outputs)
     for command, (name, run) in commands.items():
         write = partial(write_clip, frames=itertools.islice(itertools.cycle(frames), count), fps=25, fast=True)
-        files = timed(partial(read, [lq])).wall + timed(write, name).wall
+        files = Seconds(*np.add(timed(partial(read, [lq])), timed(write, name)))
+        yield f"oasis {command}: CPU ms of reading and writing per frame", 1000 * files.cpu / count
         with torch_threads(1), arithmetic:
             network.seconds = 0.0
             timed(run, name)  # fills the cache
             in_memory = timed(lambda _: deque(upscale(model, InferenceProtocol(), inputs), 0)).wall
-            network.seconds = max(0.0, files - in_memory) / count  # a GPU does the arithmetic on inputs too
-            seconds = timed(run, name).wall
-        yield f"oasis {command}: ms of reading and writing per frame", 1000 * files / count
-        yield f"oasis {command}: inference / wait", seconds / files
+            for kind, wait in (("wait", files.cpu), ("wait as long as the files take on all cores", files.wall)):
+                network.seconds = max(0.0, wait - in_memory) / count  # a GPU does the arithmetic on inputs too
+                yield f"oasis {command}: inference / {kind}", timed(run, name).wall / wait
 
 
 def profile_overlap(
