@@ -43,7 +43,7 @@ def proposals(job: ClipJob, decoders: Decoders, pool: Executor) -> Iterator[Prop
     """
     candidates = _candidates(job, decoders)
     first = next(candidates)
-    checked = pool.submit(_compare, first, of_all_frames=False)
+    checked = pool.submit(_check_beginning, first)
     confirmed = pool.submit(_confirmed_when_decoded, checked)
     guess = None
     with contextlib.suppress(ValueError, OSError):  # the check reports it
@@ -124,6 +124,15 @@ def _first_that_passes(candidates: Iterable[JobClips]) -> Comparison:
     raise mismatches[0]
 
 
+def _check_beginning(opened: JobClips) -> Comparison:
+    """Check whether the metrics may continue. One registered frame can allow that, but cannot forbid it."""
+    decides = _guessed_matrices(opened) or all(clip.whole for clip in opened.aligned)
+    if not decides:
+        with contextlib.suppress(ValueError):
+            return _compare(opened, of_all_frames=False, is_quick=True)
+    return _compare(opened, of_all_frames=False)
+
+
 def _confirmed(comparison: Comparison) -> Comparison:
     return comparison if comparison.is_final else _compare(comparison.opened, of_all_frames=True)
 
@@ -135,7 +144,7 @@ def _confirmed_when_decoded(checked: Future[Comparison]) -> Comparison:
     return _confirmed(checked.result())
 
 
-def _compare(opened: JobClips, *, of_all_frames: bool) -> Comparison:
+def _compare(opened: JobClips, *, of_all_frames: bool, is_quick: bool = False) -> Comparison:
     """Run the alignment check. The clips are opened again if another colour matrix fits them."""
     clips = opened.aligned
     is_final = of_all_frames or all(clip.whole for clip in clips)
@@ -148,8 +157,9 @@ def _compare(opened: JobClips, *, of_all_frames: bool) -> Comparison:
     inspection = Inspection(output=output, reference=other)
     if not (finding := _why_unchecked(opened)):
         read_reference = clips[1] if is_final else clips[1].beginning
+        sketch = sketches[0].with_one_sample() if is_quick else sketches[0]
         with opened.decoders.checking:
-            inspection = measure_alignment(sketches[0], sketches[1], read_reference, degraded=opened.other == "lq")
+            inspection = measure_alignment(sketch, sketches[1], read_reference, degraded=opened.other == "lq")
         inspection = replace(inspection, output=output, reference=other)
         fitting = matrix.fitting_matrices(inspection.colour, _guessed_matrices(opened), opened.stated.matrix)
         if fitting != opened.stated.matrix:

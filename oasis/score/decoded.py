@@ -67,6 +67,7 @@ class DecodedClip:
     ) -> None:
         self._read, self._path, self._length = read, path, length
         self._info = functools.cache(clip_info)  # `cached_property` has one lock for all clips in Python 3.11
+        self._describing = threading.Lock()
         self._frames = read()
         self._sketching = SketchingFrames(self._frames, scale=grid.scale, native=grid.native)
         self._hashing = HashingFrames(self._sketching)
@@ -82,9 +83,9 @@ class DecodedClip:
 
     def decode(self) -> None:
         """Decode all frames, as the readers advance. This is the work of the clip's thread."""
-        with contextlib.suppress(Exception):  # whoever needs it gets the error
-            _ = self.info  # the metrics wait for it, so it comes before the decoders fill the cores
         try:
+            with contextlib.suppress(Exception):  # whoever needs it gets the error
+                _ = self.info  # the metrics wait for it, so it comes before the decoders fill the cores
             with contextlib.closing(self._frames):
                 for frame in self._hashing:
                     self._add(frame)
@@ -189,7 +190,8 @@ class DecodedClip:
     @property
     def info(self) -> Info | None:
         """The properties of the file; None for a clip that was made in memory."""
-        return self._info(self._path) if self._path else None
+        with self._describing:
+            return self._info(self._path) if self._path else None
 
     @functools.cached_property
     def lost_depth(self) -> bool:

@@ -153,6 +153,13 @@ def test_an_interruption_in_any_thread_reaches_the_caller_and_ends_all_threads(g
     assert not [thread for thread in set(threading.enumerate()) - threads if thread.name.startswith("oasis")]
 
 
+def test_an_interruption_before_the_first_frame_reaches_the_caller(gt, tmp_path, monkeypatch):
+    jobs = jobs_of(tmp_path, {"output": gt ^ 1}, "psnr")
+    monkeypatch.setattr(decoded, "clip_info", mock.Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        together(jobs)
+
+
 def test_the_decoders_stay_a_few_frames_ahead_of_the_metrics(tmp_path, monkeypatch):
     frames = np.random.default_rng(0).integers(0, 250, (60, 16, 16, 3), dtype=np.uint8)
     write(tmp_path / "gt/clip", frames)
@@ -257,3 +264,17 @@ def test_frames_are_freed_without_the_garbage_collector(gt, tmp_path, monkeypatc
         gc.enable()
     assert bool(scores.mismatch) != is_aligned and len(references) == 2 * FRAMES
     assert kept == 0 if is_aligned else kept < FRAMES
+
+
+def test_one_misleading_frame_does_not_stop_the_metrics(tmp_path, monkeypatch):
+    frames = builtin.render_clip("chelsea-zoom", frames=24, height=96, width=128).hr
+    output = frames ^ 1
+    output[6] = np.roll(output[6], 5, axis=1)  # the middle of the beginning
+    write(tmp_path / "gt/clip", frames)
+    (job,) = jobs_of(tmp_path, {"output": output}, "psnr")
+    monkeypatch.setattr(decoded, "CACHED_BYTES", 12 * frames[0].nbytes)
+    monkeypatch.setattr(pipeline, "measure_together", measure := mock.Mock(wraps=pipeline.measure_together))
+    monkeypatch.setattr(alignment, "_compare", compare := mock.Mock(wraps=alignment._compare))
+    assert together([job])[0].values["psnr@y"].status == "ok"
+    assert measure.call_count == 1
+    assert [call.kwargs["of_all_frames"] for call in compare.call_args_list] == [False, False, True]

@@ -4,6 +4,7 @@ import collections
 import itertools
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -19,6 +20,7 @@ from oasis.score.align.registration import Placement
 _THUMBNAIL_COLUMNS = 64
 _COLOUR_CELLS = 4  # along each side of a thumbnail's cell
 _SAMPLED_FRAMES = 8
+_BLOCK_FRAMES = 128  # thumbnails that are smoothed at a time, which bounds the temporary arrays
 _MAX_LAG = 8  # largest lag that is tried, in frames; larger if the reference is longer
 _ERROR_RATIO = 1.2
 _ROUNDING_ERROR = 0.2  # MSE caused by rounding two thumbnails
@@ -61,6 +63,11 @@ class Sketch:
             for number, frame in self.samples.items()
         }
         return replace(self, size=size, pitch=pitch, colour_pitch=colour_pitch, samples=samples)
+
+    def with_one_sample(self) -> "Sketch":
+        """Return the sketch with only its middle sample, which takes a fraction of the time to register."""
+        number = sorted(self.samples)[len(self.samples) // 2]
+        return replace(self, samples={number: self.samples[number]})
 
 
 class SketchingFrames:
@@ -280,8 +287,8 @@ def _errors_by_lag(output: Sketch, reference: Sketch, placement: Placement) -> d
         return {}
     first, second = map(len, cells)
     lags = range(-_MAX_LAG, max(0, second - first) + _MAX_LAG + 1)
-    squares = {lag: _squares_at_lag(*cells, lag)[1] for lag in lags}
-    return {lag: float(np.mean(values)) for lag, values in squares.items() if 2 * len(values) >= min(first, second)}
+    squares = ((lag, _squares_at_lag(*cells, lag)[1]) for lag in lags)  # one at a time: each is as large as the clip's
+    return {lag: float(np.mean(values)) for lag, values in squares if 2 * len(values) >= min(first, second)}
 
 
 def _squares_at_lag(
@@ -299,16 +306,16 @@ def _common_cells(
     """Return the overlapping cells of both clips, normalised in mean and contrast, or None if there are too few."""
     # Cells of different sizes average differently; smoothing both to the same scale removes most of that difference.
     blur = [_BLUR_SIGMA * max(sides) for sides in zip(output.pitch, reference.pitch, strict=True)]
-    output_cells = _smooth(output, blur)
-    reference_cells = resample_to_output(output, reference, placement, _smooth(reference, blur))
-    common = np.isfinite(reference_cells[0])
+    resample = partial(resample_to_output, output, reference, placement)
+    common = np.isfinite(resample(reference.thumbnails[:1].astype(np.float32))[0])
     top, left = (min(4, side // 4) for side in common.shape)  # smoothing reaches across the border
     common[:top] = common[len(common) - top :] = False
     common[:, :left] = common[:, common.shape[1] - left :] = False
     if np.count_nonzero(common) < _MIN_COMMON_CELLS:
         return None
     output_cells, reference_cells = (
-        part[:, common] - part[:, common].mean(axis=1, keepdims=True) for part in (output_cells, reference_cells)
+        np.concatenate([block[:, common] - block[:, common].mean(axis=1, keepdims=True) for block in blocks])
+        for blocks in (_smooth_blocks(output, blur), map(resample, _smooth_blocks(reference, blur)))
     )
     contrast = float(np.std(output_cells))
     if contrast:
@@ -316,9 +323,11 @@ def _common_cells(
     return output_cells, reference_cells
 
 
-def _smooth(clip: Sketch, blur: list[float]) -> Float32[ndarray, "t v u"]:
+def _smooth_blocks(clip: Sketch, blur: list[float]) -> Iterator[Float32[ndarray, "t v u"]]:
     x, y = (sigma / side for sigma, side in zip(blur, clip.pitch, strict=True))
-    return gaussian_filter(clip.thumbnails, (0, y, x), output=np.float32, mode="mirror")
+    for start in range(0, len(clip.thumbnails), _BLOCK_FRAMES):
+        block = clip.thumbnails[start : start + _BLOCK_FRAMES]
+        yield gaussian_filter(block, (0, y, x), output=np.float32, mode="mirror")
 
 
 def resample_to_output(

@@ -1,4 +1,5 @@
 import itertools
+import tracemalloc
 from functools import cache
 
 import numpy as np
@@ -9,7 +10,7 @@ from hypothesis import strategies as st
 
 from oasis.data import builtin
 from oasis.score.align import lag
-from oasis.score.align.lag import SketchingFrames, resample_to_output, sample_frames
+from oasis.score.align.lag import SketchingFrames, find_lag, resample_to_output, sample_frames
 from oasis.score.align.registration import Placement
 
 HERE = Placement(x=0.0, y=0.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
@@ -107,3 +108,16 @@ def test_cells_are_laid_over_by_their_position_in_pixels(x, y):
     expected = np.where(inside, positions, np.nan)[:66, :90]
     assert np.nanmax(np.abs(recorded - expected), initial=0) < 1
     assert np.isfinite(recorded[np.isfinite(expected)]).all()
+
+
+def test_the_search_for_a_lag_needs_little_memory_for_each_frame() -> None:
+    frames = np.random.default_rng(0).integers(0, 255, (1003, 36, 64, 1), dtype=np.uint8).repeat(3, axis=3)
+    output, reference = SketchingFrames(frames[3:]).sketch(), SketchingFrames(frames).sketch()
+    tracemalloc.start()
+    try:
+        found = find_lag(output, reference, Placement(x=0.0, y=0.0))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (found.lag, found.is_certain) == (3, True)
+    assert peak < 40_000 * len(frames)
