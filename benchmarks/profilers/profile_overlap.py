@@ -17,6 +17,7 @@ Arguments:
 
 import itertools
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -127,7 +128,8 @@ def gil_seconds(call: Callable[[Path], object], samples: Path) -> float:
         time.sleep(1)
         timed(call)
         sampler.send_signal(signal.SIGINT)
-    return sum(int(line.rpartition(" ")[2]) for line in samples.read_text().splitlines()) / SAMPLES_PER_SECOND
+    counts = re.findall(rb"(?:^|\)) (\d+)$", samples.read_bytes(), re.MULTILINE)  # it can misread the names before them
+    return sum(map(int, counts)) / SAMPLES_PER_SECOND
 
 
 def write_resized(path: Path, images: list[Image.Image], sizes: list[tuple[int, int]]) -> None:
