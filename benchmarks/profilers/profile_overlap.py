@@ -166,14 +166,18 @@ def scoring(gt: Path, outputs: list[Path], pairs: int) -> Iterator[tuple[str, fl
     yield "scoring: ms under the GIL per pair", 1000 * gil_seconds(queued, gt.parents[1] / "samples") / pairs
 
 
-def further_pair(roots: list[Path], names: list[str]) -> Iterator[tuple[str, float]]:
+def further_pair(short: Path, long: Path, names: list[str], rounds: int) -> float:
+    """Return the CPU time that `oasis bench` needs more for the longer clips, divided by that of their decoding."""
+
     def bench(root: Path, out: Path) -> None:
         methods = {name: root / name for name in names}
         oasis.bench(methods, data=root / "gt", metrics="psnr", device="cpu", out=out)
 
-    short, long = (timed(partial(bench, root)).cpu for root in roots)
-    decoding = timed(partial(read, [next((roots[0] / name).iterdir()) for name in ("gt", *names)]))
-    yield "oasis bench: CPU time of a further pair with PSNR / decoding", (long - short) / decoding.cpu
+    clips = [next((short / name).iterdir()) for name in ("gt", *names)]
+    calls = partial(bench, short), partial(bench, long), partial(read, clips)
+    # The least times, because a difference magnifies the noise of a shared machine.
+    of_short, of_long, decoding = np.min([[timed(call).cpu for call in calls] for _ in range(rounds)], axis=0)
+    return (of_long - of_short) / (2 * decoding)
 
 
 def inference(lq: Path, gt: Path) -> Iterator[tuple[str, float]]:
@@ -209,15 +213,16 @@ def profile_overlap(
     size, small, file = (height * 16 // 9, height), (height * 4 // 9, height // 4), "clip.mp4" if mp4 else "clip"
     sizes = {f"method{n}": [(small[0] + n, small[1]), size] for n in range(methods)}
     with tempfile.TemporaryDirectory() as folder:
-        root, twice = Path(folder, "once"), Path(folder, "twice")
+        root, thrice = Path(folder, "once"), Path(folder, "thrice")
         for name, steps in (sizes | {"gt": [size], "lq": [small]}).items():
             write_resized(root / name / file, images, steps)
-            write_resized(twice / name / file, images + images[::-1], steps)
+            write_resized(thrice / name / file, images + images[::-1] + images, steps)
         rows: list[tuple[str, float]] = []
         for _ in range(rounds):
             rows += scoring(root / "gt" / file, [root / name / file for name in sizes], methods * len(images))
             rows += inference(root / "lq" / file, root / "gt" / file)
-            rows += further_pair([root, twice], list(sizes))
+        ratio = further_pair(root, thrice, list(sizes), rounds)
+        rows.append(("oasis bench: CPU time of a further pair with PSNR / decoding", ratio))
     table = pd.DataFrame(rows, columns=["quantity", "value"]).groupby("quantity", sort=False, as_index=False).median()
     print(table.to_string(index=False, float_format="%.2f"))
     case = {"height": height, "frames": len(images), "methods": methods, "format": "mp4" if mp4 else "png"}

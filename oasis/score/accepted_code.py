@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "8549c61bb9fe"
+ACCEPTED_CODE = "7eab50e119aa"

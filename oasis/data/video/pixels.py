@@ -13,6 +13,7 @@ from oasis.data.video.colour import reformat, rgb_frame
 
 MAX_BLANK_DEVIATION = 2.0
 """The largest standard deviation of a blank frame, in 8-bit levels."""
+_STRIP_VALUES = 2**19  # converted to floats at a time; a whole frame of them needs fresh pages of memory
 _BLOCK = 16  # output values per matrix product; filtering by products takes a fraction of the time of scipy.ndimage
 
 
@@ -29,7 +30,8 @@ def round_to_8_bits(frame: UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]) -
 def rgb_to_grey(rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w"]:
     """Return luma of BT.601 in full range, 0..255, rounded: bit for bit OpenCV's RGB2GRAY."""
     weights = np.array([9798, 19235, 3735], dtype=np.float32) / 2**15
-    return (rgb.astype(np.float32) @ weights + 0.5).astype(np.uint8)
+    strips = np.array_split(rgb, 1 + rgb.size // _STRIP_VALUES)
+    return np.concatenate([(strip.astype(np.float32) @ weights + 0.5).astype(np.uint8) for strip in strips])
 
 
 def through_yuv444(rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
