@@ -1,11 +1,11 @@
 """Measure how fast the metrics are on this machine, so that a run can be planned.
 
-Each is timed on a few frames of a pattern. Their content hardly matters, and a clip's files may not exist yet.
+Each is timed on the first frames of a clip. No output exists yet, so a pixelated copy stands for one.
 """
 
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol, runtime_checkable
 
@@ -13,6 +13,7 @@ import numpy as np
 import torch
 
 from oasis.core.runs import allocator
+from oasis.data.video.upright import Pixels
 from oasis.score import registry, workload
 from oasis.score.devices import torch_threads
 from oasis.score.metrics import costs, groups
@@ -22,6 +23,7 @@ CPU_SIZE = (256, 384)
 """The largest frames on which a CPU is timed. A GPU gets whole frames, because small ones would not fill it."""
 WARM_SECONDS = 1.0
 """A call that takes a CPU longer than this is not repeated, because starting up is a small part of it."""
+TIMED_FRAMES = 3
 Size = tuple[int, int, int]
 
 
@@ -69,26 +71,27 @@ def timed_sizes(scored: Iterable[tuple[str, Size]], device: str) -> dict[str, Si
     return sizes
 
 
-def measure_speeds(sizes: Mapping[str, Size], device: str) -> Speeds:
-    """Time a group from `workload.split_by_device` as a job runs it. Their networks stay loaded for the jobs."""
+def measure_speeds(sizes: Mapping[str, Size], frames: Sequence[Pixels], device: str) -> Speeds:
+    """Time a group from `workload.split_by_device` as a job runs it. Their networks stay loaded for the jobs.
+
+    The `frames` are cropped or mirrored to each size, and repeated if they are too few.
+    """
     allocator.keep_freed_memory()
     workload.make_room_for(list(sizes))
     speeds = Speeds()
     for metric, size in sizes.items():
         with contextlib.suppress(Exception), torch_threads(1):  # scoring meets the same error, and explains it
-            speeds[metric] = _measure(metric, size, device)
+            speeds[metric] = _measure(metric, size, frames, device)
     return speeds
 
 
-def _measure(metric: str, size: Size, device: str) -> Speed:
+def _measure(metric: str, size: Size, frames: Sequence[Pixels], device: str) -> Speed:
     length, height, width = size
-    setting = Setting(
-        clip="pattern", frames=max(length, 3), height=height, width=width, device=device, sampled={metric: (1, 2)}
-    )
+    length, sampled = max(length, TIMED_FRAMES), {metric: range(1, TIMED_FRAMES)}
+    setting = Setting(clip="first frames", frames=length, height=height, width=width, device=device, sampled=sampled)
     ((_, meter),), _ = groups.make_meters([metric], setting)
-    pair = [np.pad(rgb, [(0, height), (0, width + 2), (0, 0)], "reflect") for rgb in groups.example_frames()]
-    frames = ([Frame.batch([rgb[:height, n : n + width].copy()], device)[0] for rgb in pair] for n in range(3))
-    first, *later = (partial(meter.add, *both) for both in frames)
+    pairs = (_output_and_reference(frames[n % len(frames)], height, width, device) for n in range(TIMED_FRAMES))
+    first, *later = (partial(meter.add, *pair) for pair in pairs)
     first()
     per_pixel = _warm_seconds(later, device) / (height * width)
     if isinstance(meter, _InPasses):
@@ -96,6 +99,12 @@ def _measure(metric: str, size: Size, device: str) -> Speed:
     with contextlib.suppress(NoScore):
         meter.result()  # it may end a process
     return Speed(per_pixel)
+
+
+def _output_and_reference(rgb: Pixels, height: int, width: int, device: str) -> list[Frame]:
+    reference = np.pad(rgb[:height, :width], [(0, height), (0, width), (0, 0)], "reflect")
+    output = reference[::4, ::4].repeat(4, axis=0).repeat(4, axis=1)
+    return [Frame.batch([image[:height, :width].copy()], device)[0] for image in (output, reference)]
 
 
 def _warm_seconds(calls: Iterable[Callable[[], object]], device: str) -> float:

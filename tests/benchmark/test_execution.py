@@ -8,6 +8,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pytest
 import skimage.data
 import torch
@@ -293,6 +294,21 @@ def test_the_plan_rests_on_the_measured_speed_of_the_metrics_which_is_stored(mon
     assert main(["bench", "--data", "clips", "--methods", "bicubic", "--method", "copy=clips", *arguments]) == 0
     assert all("estimated: about 12" in said for said in capsys.readouterr())
     assert timed == ["psnr@y"]
+
+
+@pytest.mark.parametrize("first_is_damaged", [False, True])
+def test_metrics_are_timed_on_the_first_frames_of_an_intact_clip(first_is_damaged, monkeypatch):
+    timed = []
+    monkeypatch.setattr(speeds, "_measure", lambda metric, size, frames, device: timed.append(frames) or Speed(0))
+    clips = [list(frame_arrays(f"clips/{name}.mkv"))[:3] for name in "ab"]
+    Path("folders").mkdir()
+    for name, frames in zip("ab", clips, strict=True):
+        write_clip(f"folders/{name}", map(frames_to_tensor, frames), 25)
+    if first_is_damaged:
+        frame = sorted(Path("folders/a").glob("*.png"))[1]
+        frame.write_bytes(frame.read_bytes()[:2000])
+    assert main(["bench", "--data", "folders", "--methods", "bicubic", "--metrics", "psnr", "--dry-run"]) == 0
+    np.testing.assert_array_equal(timed, [clips[first_is_damaged]])
 
 
 def test_a_small_plan_does_not_limit_the_workers_of_the_next():

@@ -95,11 +95,16 @@ def psnr(
     for rows in row_strips(outputs.shape[1], outputs.shape[2], outputs.device):
         signed = torch.int16 if outputs.dtype == reference.dtype == torch.uint8 else torch.float64
         difference = (outputs[:, rows].to(signed) - reference[:, rows].to(signed)).double()
-        if weights is not None:
-            difference = weighted_sum(difference, weights)  # luma is linear, and its differences can be tiny
+        if weights is not None:  # luma is linear, and its differences can be tiny
+            difference = difference @ _on_device(tuple(weights), outputs.device)
         sums.append(difference.square_().flatten(1).sum(dim=1))
     count = reference.numel() // (1 if weights is None else 3)
     return -10 * torch.log10(torch.stack(sums).sum(dim=0) / (count * 255**2) + eps)
+
+
+@functools.cache
+def _on_device(weights: tuple[float, ...], device: torch.device) -> Float64[Tensor, "3"]:
+    return torch.tensor(weights, dtype=torch.float64, device=device)
 
 
 def ssim(outputs: Images, reference: Reference, **options: Any) -> Float64[Tensor, "n"]:
