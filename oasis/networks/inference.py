@@ -1,5 +1,8 @@
 """Run a loaded model, and look inside the loader's wrappers."""
 
+import contextlib
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any
 
 import torch
@@ -37,3 +40,22 @@ def forward_clip(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tens
     """
     with torch.no_grad(), seeded(), noting_out_of_memory():
         return model(lq).float()
+
+
+@contextlib.contextmanager
+def hooked(
+    root: nn.Module,
+    names: Iterable[str],
+    *,
+    before: Callable[..., Any] | None = None,
+    after: Callable[..., Any] | None = None,
+) -> Iterator[None]:
+    """Hook into some modules for a block. A hook gets the name, the module, its args and kwargs, and any output."""
+    with contextlib.ExitStack() as hooks:
+        for name in names:
+            module = root.get_submodule(name)
+            if before:
+                hooks.enter_context(module.register_forward_pre_hook(partial(before, name), with_kwargs=True))
+            if after:
+                hooks.enter_context(module.register_forward_hook(partial(after, name), with_kwargs=True))
+        yield

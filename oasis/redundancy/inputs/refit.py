@@ -1,7 +1,5 @@
 """Least-squares refitting: a layer that loses input channels predicts them from those that remain."""
 
-import contextlib
-import functools
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +10,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.networks.deploy.calibration import TRANSPOSED, sample_patches
+from oasis.networks.inference import hooked
 from oasis.networks.reduced.layers import channel_dim, filters, remaining
 
 MAX_PATCH_FEATURES = 1200
@@ -54,15 +53,11 @@ class InputStatistics:
         self._frames = frames * len(passes)
         self._predictors: dict[str, tuple[Tensor, Tensor]] = {}
         self._generator = torch.Generator().manual_seed(0)
-        with contextlib.ExitStack() as hooks, torch.no_grad():
-            for name in names:
-                hooks.enter_context(
-                    root.get_submodule(name).register_forward_pre_hook(functools.partial(self._record, name))
-                )
+        with hooked(root, names, before=self._record), torch.no_grad():
             for run in passes:
                 run()
 
-    def _record(self, name: str, layer: Any, args: Sequence[Tensor]) -> None:
+    def _record(self, name: str, layer: Any, args: Sequence[Tensor], _: Any) -> None:
         if not args:
             return
         self._pixels[name].add(args[0].movedim(channel_dim(layer, args[0]), -1).flatten(0, -2))

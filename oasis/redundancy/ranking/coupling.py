@@ -8,8 +8,6 @@ statistics of the others stay.
 torch-pruning 1.6 does the same job, but fails on RRDBNet and does not finish on CRAFT.
 """
 
-import contextlib
-import functools
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
@@ -22,6 +20,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
 from oasis.attention.tensors import tensors_in
+from oasis.networks.inference import hooked
 from oasis.networks.reduced.layers import channel_dim, is_dense, is_group_norm, is_per_channel, widths
 
 Side = Literal["in", "out"]
@@ -85,14 +84,13 @@ class Coupling(NamedTuple):
 
 def trace_coupling(root: nn.Module, passes: Iterable[Callable[[], Tensor]]) -> Coupling:
     """Return the coupling of channels in `root` that holds for all of some forward passes."""
-    tracer = _Tracer()
-    with contextlib.ExitStack() as hooks, torch.no_grad():
-        for name, layer in root.named_modules():
-            if is_dense(layer) or is_per_channel(layer) or (is_group_norm(layer) and layer.num_groups != 1):
-                tracer.owners |= {id(parameter): name for parameter in layer.parameters()}
-                hooks.enter_context(layer.register_forward_pre_hook(tracer.enter))
-                hook = functools.partial(tracer.leave, name)
-                hooks.enter_context(layer.register_forward_hook(hook, with_kwargs=True))
+    layers = {
+        name: layer
+        for name, layer in root.named_modules()
+        if is_dense(layer) or is_per_channel(layer) or (is_group_norm(layer) and layer.num_groups != 1)
+    }
+    tracer = _Tracer({id(parameter): name for name, layer in layers.items() for parameter in layer.parameters()})
+    with hooked(root, layers, before=tracer.enter, after=tracer.leave), torch.no_grad():
         for run in passes:
             with tracer:
                 output = run()
@@ -103,9 +101,9 @@ def trace_coupling(root: nn.Module, passes: Iterable[Callable[[], Tensor]]) -> C
 class _Tracer(TorchFunctionMode):
     """Follows channel labels through torch functions; a union-find structure ties them."""
 
-    def __init__(self) -> None:
+    def __init__(self, owners: Mapping[int, str]) -> None:
         super().__init__()
-        self.owners: dict[int, str] = {}
+        self.owners = owners
         self._depth = 0
         self._parents = [_PINNED]
         self._sides: dict[tuple[str, Side], list[int]] = {}

@@ -4,8 +4,6 @@ The output of a module carries the module's name through all functions without w
 tensor is added to, concatenated with or multiplied by features that do not come from that module.
 """
 
-import contextlib
-import functools
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,6 +16,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from oasis.attention.tensors import tensors_in
 from oasis.networks.deploy.parts import arguments_by_key
+from oasis.networks.inference import hooked
 from oasis.networks.reduced import layers
 
 Path = tuple[int | str, ...]
@@ -98,12 +97,8 @@ def trace_usage(root: nn.Module, run: Callable[[Tensor], Tensor], inputs: Sequen
         inputs: The argument of each pass.
     """
     tracer = _Tracer()
-    with contextlib.ExitStack() as hooks, torch.no_grad():
-        for name, module in root.named_modules():
-            if name and next(module.parameters(), None) is not None:
-                hooks.enter_context(module.register_forward_pre_hook(functools.partial(tracer.enter, name)))
-                hook = functools.partial(tracer.leave, name)
-                hooks.enter_context(module.register_forward_hook(hook, with_kwargs=True))
+    names = [name for name, module in root.named_modules() if name and next(module.parameters(), None) is not None]
+    with hooked(root, names, before=tracer.enter, after=tracer.leave), torch.no_grad():
         for lq in inputs:
             tracer.origins[lq] = _Origin()
             with tracer:
@@ -136,7 +131,7 @@ class _Tracer(TorchFunctionMode):
         self._running: list[tuple[str, Any]] = []
         self._reads = defaultdict[str, set[tuple[tuple[str, range], ...]]](set)
 
-    def enter(self, name: str, module: nn.Module, args: Any) -> None:
+    def enter(self, name: str, module: nn.Module, args: Any, _: Any) -> None:
         self._running.append((name, args[0] if args else None))
         if args and layers.is_dense(module):
             is_channels_first = layers.channel_dim(module, args[0]) == 1 - args[0].ndim
@@ -182,9 +177,9 @@ class _Tracer(TorchFunctionMode):
             origin = self._follow(name, operands)
             if name in ("cat", "concat") and outputs[0].ndim > 1:
                 origin = origin._replace(channels=self._concatenated(operands, outputs[0]))
-            _label(self.origins, outputs, origin)
+            self.origins.update(dict.fromkeys(outputs, origin))
         elif self._has_weights(operands):
-            _label(self._weights, outputs, True)
+            self._weights.update(dict.fromkeys(outputs, True))
         return result
 
     def _has_weights(self, operands: Sequence[Tensor]) -> bool:
@@ -240,11 +235,6 @@ class _Tracer(TorchFunctionMode):
             channels += [(name, range(start, start + part.shape[1])) for name in names]
             start += part.shape[1]
         return tuple(channels)
-
-
-def _label(labels: Any, tensors: Sequence[Tensor], value: object) -> None:
-    for tensor in tensors:
-        labels[tensor] = value
 
 
 def _is_map(tensor: Tensor, features: torch.Size) -> bool:

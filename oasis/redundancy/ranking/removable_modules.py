@@ -5,7 +5,6 @@ features before any weights do. It is replaced by zeros if it is added, and by i
 multiplied. Attention gates, which scale their input, and alignment modules, which warp it, count as branches.
 """
 
-import contextlib
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,7 +17,7 @@ from torch import Tensor, nn
 from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError
 from oasis.networks.deploy.calibration import TRANSPOSED
-from oasis.networks.inference import forward_clip, root_of
+from oasis.networks.inference import forward_clip, hooked, root_of
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.stand_ins import (
     Description,
@@ -105,9 +104,7 @@ def _gains_without_weights(network: OriginalModel, names: Sequence[str]) -> dict
     def record(name: str, _: nn.Module, args: Any, kwargs: Any) -> None:
         arguments.setdefault(name, (args, kwargs))
 
-    with contextlib.ExitStack() as hooks:
-        for name, module in modules.items():
-            hooks.enter_context(module.register_forward_pre_hook(functools.partial(record, name), with_kwargs=True))
+    with hooked(root_of(model), modules, before=record):
         for lq in network.probes:
             if len(arguments) < len(modules):
                 forward_clip(model, lq)
@@ -265,26 +262,23 @@ def flops_in_graph(network: OriginalModel, model: nn.Module) -> int:
 
 def fit_stand_ins(model: nn.Module, stand_ins: Mapping[str, nn.Module], inputs: Sequence[Tensor]) -> None:
     """Set the widths, means and gains of stand-ins from what the modules that they will replace return."""
-    sums: dict[Output, Tensor] = {}
-    with contextlib.ExitStack() as hooks:
-        for name, stand_in in stand_ins.items():
-            if isinstance(stand_in, StandIn):
-                module, hook = root_of(model).get_submodule(name), functools.partial(_accumulate, sums, stand_in)
-                hooks.enter_context(module.register_forward_hook(hook, with_kwargs=True))
+    to_fit = {name: stand_in for name, stand_in in stand_ins.items() if isinstance(stand_in, StandIn)}
+    sums: dict[Output, Any] = {}
+
+    def accumulate(name: str, _: nn.Module, args: Any, kwargs: Any, result: Any) -> None:
+        """Add one call to the two sums of a least-squares fit for each channel."""
+        for output, actual in zip(to_fit[name].outputs, returned_values(result), strict=True):
+            if output.is_per_channel:
+                basis = output.argument(args, kwargs) if output.kind == "gain" else torch.ones_like(actual)
+                products = torch.stack([actual.float() * basis, basis.float().square()])
+                sums[output] = sums.get(output, 0) + products.movedim(output.dim, 1).flatten(2).sum(2)
+
+    with hooked(root_of(model), to_fit, after=accumulate):
         for lq in inputs:
             forward_clip(model, lq)
     for output, (products, squares) in sums.items():
         fitted = products / squares.clamp(min=1e-30)
         output.value = (torch.zeros_like(fitted) if output.kind == "zeros" else fitted).to(output.value)
-
-
-def _accumulate(sums: dict[Output, Any], stand_in: StandIn, _: nn.Module, args: Any, kwargs: Any, result: Any) -> None:
-    """Add one call to the two sums of a least-squares fit for each channel."""
-    for output, actual in zip(stand_in.outputs, returned_values(result), strict=True):
-        if output.is_per_channel:
-            basis = output.argument(args, kwargs) if output.kind == "gain" else torch.ones_like(actual)
-            products = torch.stack([actual.float() * basis, basis.float().square()])
-            sums[output] = sums.get(output, 0) + products.movedim(output.dim, 1).flatten(2).sum(2)
 
 
 @torch.no_grad()

@@ -2,13 +2,13 @@
 
 import contextlib
 import functools
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
 from torch import Tensor, nn
 
 from oasis.core.runs.gradients import cell_sums, tap
-from oasis.networks.inference import root_of
+from oasis.networks.inference import hooked, root_of
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, Description, make_stand_ins, outermost, replace_modules
 from oasis.networks.reduced.steps import Step, describe_stand_ins
 from oasis.redundancy.inputs.original_model import OriginalModel
@@ -45,22 +45,16 @@ class Blocks(axis.Axis):
             fit_stand_ins(network.model, self._stand_ins, network.inputs(FITTING_CLIPS))
         self._substitutes: dict[str, list[Any]] = {}
 
-    @contextlib.contextmanager
-    def probing(self) -> Iterator[None]:
+    def probing(self) -> contextlib.AbstractContextManager[Any]:
         """Record how each stand-in would change the output of its module, and the gradient there."""
-        with contextlib.ExitStack() as hooks:
-            for name in self.units:
-                module, substitute = self.network.root.get_submodule(name), functools.partial(self._substitute, name)
-                hooks.enter_context(module.register_forward_pre_hook(substitute, with_kwargs=True))
-                hooks.enter_context(module.register_forward_hook(functools.partial(self._tap_outputs, name)))
-            yield
+        return hooked(self.network.root, self.units, before=self._substitute, after=self._tap_outputs)
 
     def _substitute(self, name: str, _: nn.Module, args: Any, kwargs: Any) -> None:
         values = returned_values(self._stand_ins[name](*args, **kwargs))
         # The module may change its input in place.
         self._substitutes[name] = [value.detach().clone() if isinstance(value, Tensor) else None for value in values]
 
-    def _tap_outputs(self, name: str, _: nn.Module, __: Any, result: Any) -> Any:
+    def _tap_outputs(self, name: str, _: nn.Module, _args: Any, _kwargs: Any, result: Any) -> Any:
         values = []
         for value, substitute in zip(returned_values(result), self._substitutes.pop(name), strict=True):
             if substitute is not None and value.is_floating_point():

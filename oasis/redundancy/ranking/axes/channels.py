@@ -5,7 +5,7 @@ import functools
 import itertools
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import numpy as np
@@ -14,7 +14,7 @@ from torch import Tensor, nn
 
 from oasis.core.runs.gradients import cell_sums, tap
 from oasis.core.runs.precision import exact_float32
-from oasis.networks.inference import forward_clip, root_of
+from oasis.networks.inference import forward_clip, hooked, root_of
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.steps import Step, remove_channels
 from oasis.redundancy.inputs.original_model import OriginalModel
@@ -57,7 +57,11 @@ class Channels(axis.Axis):
             raise axis.NotApplicable(
                 f"no convolution or linear layer has channels that can be removed on their own{reasons}"
             )
-        self.readers = sorted({member.module for group in self.groups for member in group.readers})
+        self._groups_read_by = defaultdict[str, list[tuple[int, Member]]](list)
+        for number, group in enumerate(self.groups):
+            for member in group.readers:
+                self._groups_read_by[member.module].append((number, member))
+        self.readers = sorted(self._groups_read_by)
         self.statistics = network.input_statistics(self.readers)
         self._activations: dict[int, Any] = defaultdict(float)
         self._gradients: dict[int, Any] = defaultdict(float)
@@ -97,30 +101,21 @@ class Channels(axis.Axis):
         except (RuntimeError, ValueError, AssertionError, IndexError):  # the model's own checks of its shapes
             return False
 
-    @contextlib.contextmanager
-    def probing(self) -> Iterator[None]:
+    def probing(self) -> contextlib.AbstractContextManager[Any]:
         """Record the activations and gradients of each group where layers read it."""
-        readers = defaultdict[str, list[tuple[int, Member]]](list)
-        for number, group in enumerate(self.groups):
-            for member in group.readers:
-                readers[member.module].append((number, member))
-        with contextlib.ExitStack() as hooks:
-            for name, members in readers.items():
-                layer = self.network.root.get_submodule(name)
-                hooks.enter_context(layer.register_forward_pre_hook(functools.partial(self._tap_input, members)))
-            yield
+        return hooked(self.network.root, self.readers, before=self._tap_input)
 
-    def _tap_input(self, members: list[tuple[int, Member]], layer: nn.Module, args: Any) -> Any:
+    def _tap_input(self, name: str, layer: nn.Module, args: Any, kwargs: Any) -> Any:
         if not args:
             return None
-        record = functools.partial(self._record, members, args[0].detach(), layers.channel_dim(layer, args[0]))
-        return (tap(args[0], record), *args[1:])
+        record = functools.partial(self._record, name, args[0].detach(), layers.channel_dim(layer, args[0]))
+        return (tap(args[0], record), *args[1:]), kwargs
 
-    def _record(self, members: list[tuple[int, Member]], inputs: Tensor, dim: int, gradient: Tensor) -> None:
+    def _record(self, name: str, inputs: Tensor, dim: int, gradient: Tensor) -> None:
         inputs, gradient = inputs.movedim(dim, 0).float(), gradient.movedim(dim, 0).float()
-        means, unpredictable = self.statistics.predictor(members[0][1].module)
+        means, unpredictable = self.statistics.predictor(name)
         centred = inputs.flatten(1) - means[:, None]
-        for number, member in members:
+        for number, member in self._groups_read_by[name]:
             rows = list(member.indices)
             values, slopes = centred[rows], gradient[rows]
             # Refitting leaves only what the other channels cannot predict, so the sensitivity to that part counts.

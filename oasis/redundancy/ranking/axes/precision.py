@@ -1,9 +1,8 @@
 """Precision: run layers in bfloat16, float16 or static int8; a type without kernels is simulated."""
 
 import contextlib
-import functools
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import torch
@@ -11,6 +10,7 @@ from torch import Tensor, nn
 
 from oasis.core.runs.gradients import cell_sums, tap
 from oasis.networks.deploy import quantization
+from oasis.networks.inference import hooked
 from oasis.networks.reduced.steps import HALF_TYPES, Step, has_kernels, is_static_int8, set_precision
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking import static_int8
@@ -37,14 +37,9 @@ class Precision(Axis):
         self.quantized = static_int8.parameters_of_original(network)
         self.needs_gradients = bool(self.quantized)
 
-    @contextlib.contextmanager
-    def probing(self) -> Iterator[None]:
+    def probing(self) -> contextlib.AbstractContextManager[Any]:
         """Record how int8 changes the output of every layer, and the gradient there."""
-        with contextlib.ExitStack() as hooks:
-            for name in self.quantized:
-                hook = functools.partial(self._tap_output, name)
-                hooks.enter_context(self.network.root.get_submodule(name).register_forward_hook(hook, with_kwargs=True))
-            yield
+        return hooked(self.network.root, self.quantized, after=self._tap_output)
 
     def _tap_output(self, name: str, layer: Any, args: Any, kwargs: Any, output: Tensor) -> Tensor:
         with torch.no_grad():
