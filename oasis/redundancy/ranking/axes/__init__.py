@@ -6,15 +6,13 @@ which makes it run by default, and a colour in `panels.COLOURS` for each `Varian
 
 An axis that prunes reduced models also fills `Plan.removals` and `Plan.settings`. It needs a `verb`, a function in
 `oasis.networks.reduced.steps`, and in `breakdown` an entry in `REMOVABLE` and a case in `_removed_by_module`.
-If its `build` reads the original, it also belongs in `_REFITTED`.
 """
 
 from collections.abc import Iterable
-from typing import cast
 
 from torch import nn
 
-from oasis.networks.reduced.steps import Step, apply_stored_steps
+from oasis.networks.reduced.steps import Step
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axes.blocks import Blocks
 from oasis.redundancy.ranking.axes.channels import Channels
@@ -27,21 +25,16 @@ from oasis.redundancy.ranking.axis import Axis
 _IN_BUILD_ORDER: tuple[type[Axis], ...] = (Channels, Blocks, Heads, Precision, Frames, Regions)
 AXES = {axis.name: axis for axis in _IN_BUILD_ORDER}
 """Axes by name. Those that change layers come before those that wrap the model."""
-_REFITTED = (Channels.name, Blocks.name, Precision.name)
-"""The axes whose `build` reads the original."""
 
 
-def apply_steps(model: nn.Module, steps: Iterable[Step], network: OriginalModel | None = None) -> nn.Module:
+def apply_steps(model: nn.Module, steps: Iterable[Step], network: OriginalModel) -> nn.Module:
     """Apply steps to a copy of a model, which they change in place, and return the result.
 
     Args:
         model: The copy.
         steps: At most one step of each axis.
-        network: The original, with the calibration clips on which weights are refitted. Without it, none are.
+        network: The original, with the calibration clips on which weights are refitted.
     """
     for step in sorted(steps, key=lambda step: list(AXES).index(step.axis)):
-        if network is None and step.axis in _REFITTED:
-            model = apply_stored_steps(model, [step])
-        else:
-            model = AXES[step.axis].build(model, step, cast(OriginalModel, network))
+        model = AXES[step.axis].build(model, step, network)
     return model
