@@ -7,7 +7,7 @@ from torch import nn
 
 from oasis.networks.reduced import layers
 from oasis.redundancy.inputs.refit import InputStatistics
-from oasis.redundancy.ranking.channel_order import elimination_order
+from oasis.redundancy.ranking.axes.channels import elimination_order
 from oasis.redundancy.ranking.coupling import trace_coupling
 
 
