@@ -18,7 +18,6 @@ from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
 from oasis.redundancy.inputs.samples import Clips
 from oasis.redundancy.options import AXES, Options, Tolerance, Workload
-from oasis.redundancy.outcome import reduce_within
 from oasis.redundancy.result import RedundancyReport, check_folder
 from oasis.score.devices import choose_device
 
@@ -144,8 +143,7 @@ def analyze(
             weakref.finalize(loaded.model, shutil.rmtree, work, ignore_errors=True)
         data = Data(clips, gt, calibration)
         analysis = run_analysis(loaded, data, options, work, workload=workload, workers=workers, engine=engine)
-        module, outcome = model if isinstance(model, nn.Module) else None, reduce_within(analysis, tolerance, finetune)
-        report = RedundancyReport(analysis, tolerance, finetune, module=module, outcome=outcome)
+        report = RedundancyReport(analysis, tolerance, finetune, module=model if isinstance(model, nn.Module) else None)
     if folder is not None:
         report.save(folder)
     return report

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Any
 
 from torch import Tensor, nn
@@ -36,6 +35,8 @@ class Evaluator:
     outputs: Sequence[Tensor]
     device: str
     with_lpips: bool
+    _baselines: dict[tuple[str, int], Mapping[str, Any]] = field(default_factory=dict, init=False)
+    """The original's scores, by the name of the clip and its length."""
 
     @property
     def lpips_device(self) -> str | None:
@@ -81,11 +82,6 @@ class Evaluator:
             raise RuntimeError(f"it gives no finite output for {sample.name}")
         key, reference = (sample.name, len(sample.lq)), quality.to_frames(original)
         return quality.compare(quality.to_frames(output), reference, sample, self._baselines[key], self.lpips_device)
-
-    @cached_property
-    def _baselines(self) -> dict[tuple[str, int], Mapping[str, Any]]:
-        """The original's scores, by the name of the clip and its length."""
-        return {}
 
 
 def _run_and_count(network: OriginalModel, model: nn.Module, lq: Tensor) -> tuple[Tensor, float]:

@@ -99,14 +99,10 @@ def _keeping_output(network: OriginalModel, candidates: Sequence[dict[str, Any]]
     return accepted
 
 
-def _unused_modules(graph: OperatorGraph) -> list[str]:
-    operators = {name: graph.operators_of([name]) for name in graph.calls}
-    return [name for name, indices in operators.items() if indices <= graph.unused and graph.flops(indices)]
-
-
 def _unused(network: OriginalModel, graph: OperatorGraph) -> list[dict[str, Any]]:
     """Return the removal of modules that are unused at every size and length, unless that may depend on the content."""
-    names = [name for name in _unused_modules(graph) if network.selects(name)]
+    operators = {name: graph.operators_of([name]) for name in graph.calls if network.selects(name)}
+    names = [name for name, indices in operators.items() if indices <= graph.unused and graph.flops(indices)]
     for lq in network.probes if names else ():
         other = OperatorGraph(network.model, lq)
         names = [name for name in names if other.operators_of([name]) <= other.unused and not other.reads_values]
