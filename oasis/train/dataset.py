@@ -7,6 +7,7 @@ for built-in clips, else estimated by RAFT.
 import functools
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -25,7 +26,6 @@ from oasis.data.video.tensors import to_network
 from oasis.errors import UserError
 from oasis.score.metrics import flow
 from oasis.score.metrics.warping import occlusion_mask
-from oasis.train import objects
 from oasis.train.stages import FAMILIES, CropSize, check_batch_sizes
 from oasis.train.videos import Frames, LazyVideo, check_crop_sizes, holds_crops, read_videos, reduce_by_2
 
@@ -34,6 +34,12 @@ Estimate = Callable[..., Tensor]
 BUILTIN_PATHS = 3  # camera paths over each built-in training clip, beside the one that users see
 BUILTIN_SHAPE = (33, 256, 384)
 """Frames, rows and columns of the built-in training clips."""
+OBJECT_SHARE = 0.3
+"""Share of crops with an object."""
+OBJECT_RADII = (0.15, 0.45)
+"""Range of an object's half axes, as a share of the crop's sides."""
+OBJECT_SPEED = 4.0
+"""Largest speed in each direction, in pixels per frame."""
 
 
 class Motion(NamedTuple):
@@ -112,6 +118,7 @@ class CropSource(Protocol):
         """Draw a crop."""
 
 
+@dataclass(eq=False)
 class Corpus(IterableDataset[Batch]):
     """An endless, seeded stream of batches, so that a resumed run sees the same crops as an uninterrupted one.
 
@@ -120,28 +127,19 @@ class Corpus(IterableDataset[Batch]):
     degradation. With `pixels=False`, batches that have latents omit the HR crops, which are most of their bytes.
     """
 
-    def __init__(
-        self,
-        source: CropSource,
-        sizes: Sequence[CropSize],
-        seed: int,
-        *,
-        probability: Callable[[int], float] = lambda number: 0.0,
-        start: int = 0,
-        rank: int = 0,
-        world: int = 1,
-        pixels: bool = True,
-    ) -> None:
-        super().__init__()
-        source.check(sizes)
-        check_batch_sizes(sizes, world)
-        self.source = source
-        self.sizes = tuple(sizes)
-        self.seed = seed
-        self.start = start
-        self.probability = probability
-        self.rank, self.world = rank, world
-        self.pixels = pixels
+    source: CropSource
+    sizes: Sequence[CropSize]
+    seed: int
+    _: KW_ONLY
+    probability: Callable[[int], float] = lambda number: 0.0
+    start: int = 0
+    rank: int = 0
+    world: int = 1
+    pixels: bool = True
+
+    def __post_init__(self) -> None:
+        self.source.check(self.sizes)
+        check_batch_sizes(self.sizes, self.world)
 
     def __iter__(self) -> Iterator[Batch]:
         worker = get_worker_info()  # each of n workers makes every n-th batch
@@ -219,9 +217,9 @@ class ClipCrops:
         a moving foreground object.
         """
         hr, motion = self._draw_plain_crop(size, generator)
-        if self.family == "damaged" and motion is None and generator.random() < objects.SHARE:
+        if self.family == "damaged" and motion is None and generator.random() < OBJECT_SHARE:
             texture, _ = self._draw_plain_crop(size, generator)
-            hr = objects.with_moving_object(hr, texture[0], generator)
+            hr = with_moving_object(hr, texture[0], generator)
         return hr, motion
 
     def _draw_plain_crop(self, size: CropSize, generator: np.random.Generator) -> tuple[Frames, Motion | None]:
@@ -235,6 +233,27 @@ class ClipCrops:
             hr = hr[::-1]
         # Copies, because sending a view to another process would send its whole clip.
         return hr.copy(), None if motion is None else Motion(*(tensor.clone() for tensor in motion))
+
+
+def with_moving_object(
+    crop: UInt8[np.ndarray, "t h w 3"], texture: UInt8[np.ndarray, "h w 3"], generator: np.random.Generator
+) -> UInt8[np.ndarray, "t h w 3"]:
+    """Return the crop behind an ellipse with this texture that moves along a straight line.
+
+    This augmentation adds moving foreground objects to crops, which otherwise have only camera motion.
+    """
+    frames, height, width, _ = crop.shape
+    sides = np.array([height, width])
+    radii, centre = generator.uniform(*OBJECT_RADII, 2) * sides, generator.uniform(0, 1, 2) * sides
+    velocity = generator.uniform(-OBJECT_SPEED, OBJECT_SPEED, 2)
+    rows, columns = np.ogrid[:height, :width]
+    frames_with_object = crop.copy()
+    for number in range(frames):
+        shift = np.rint(velocity * (number - frames // 2)).astype(int)
+        y, x = centre + shift
+        inside = ((rows - y) / radii[0]) ** 2 + ((columns - x) / radii[1]) ** 2 < 1
+        frames_with_object[number][inside] = np.roll(texture, shift, axis=(0, 1))[inside]
+    return frames_with_object
 
 
 def degrade_randomly(family: str, hr: Frames, inconsistent: bool, generator: np.random.Generator) -> Frames:

@@ -177,8 +177,3 @@ def copy_shard(target: Tensor, value: Tensor) -> Tensor:
     if (rank := target.device_mesh.get_local_rank()) < len(shards):
         target.to_local().copy_(shards[rank])
     return target
-
-
-def shard_like(value: Tensor, model: Tensor) -> Tensor:
-    """Return a copy of a full tensor, with the device and sharding of the tensor `model`."""
-    return copy_shard(torch.empty_like(model), value)

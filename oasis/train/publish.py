@@ -33,7 +33,6 @@ from oasis.model.checkpoint import save
 from oasis.model.configs import OasisConfig, with_stored_window
 from oasis.model.loading import load_model, mark_as_trained
 from oasis.model.oasis import Oasis, network_without_values
-from oasis.model.tiling import Tiling
 from oasis.model.unshuffle import crop_clip, pad_clip
 from oasis.model.vae import FastDecoder
 from oasis.networks.upscaling import upscale
@@ -243,8 +242,7 @@ def remove_in_band_errors(pair: HeldOutPair) -> UInt8[Tensor, "t 3 y x"]:
 
 def upscaling_method(model: Oasis) -> Callable[[HeldOutPair], Tensor]:
     """Return the model as a method, with the tiles that `oasis upscale` uses."""
-    tiling = Tiling() if model.config.tile is None else Tiling.of(*model.config.tile)
-    return lambda pair: torch.stack(list(upscale(model, pair.lq, tiling))).cpu()
+    return lambda pair: torch.stack(list(upscale(model, pair.lq, model.tiling(*pair.lq.shape[2:])))).cpu()
 
 
 def gains(scores: pd.DataFrame, method: str, baseline: str = "bicubic") -> pd.DataFrame:

@@ -19,7 +19,7 @@ from tqdm import tqdm
 
 from oasis.core import files
 from oasis.errors import UserError
-from oasis.train.parallel import SINGLE_PROCESS, Processes, copy_shard, shard_like, shards_on_first
+from oasis.train.parallel import SINGLE_PROCESS, Processes, copy_shard, shards_on_first
 from oasis.train.stages import LOSSES, Stage
 
 FILE = "state.pt"
@@ -126,7 +126,8 @@ def restore_optimiser(optimiser: torch.optim.Optimizer, state: dict[str, Any]) -
         parameter = parameter_of_number[number]
         for name, value in values.items():
             if isinstance(value, Tensor):  # always a copy: a mapped file occupies the disk even after it is replaced
-                values[name] = shard_like(value, parameter) if value.shape == parameter.shape else value.clone()
+                is_moment = value.shape == parameter.shape
+                values[name] = copy_shard(torch.empty_like(parameter), value) if is_moment else value.clone()
     optimiser.load_state_dict(state | {"state": values_of_number})
 
 

@@ -12,7 +12,7 @@ from oasis.data.video.target import write_clip
 from oasis.data.video.warp import sample_along_flow
 from oasis.score.metrics import flow
 from oasis.train import dataset as corpus_module
-from oasis.train import objects, shards
+from oasis.train import shards
 from oasis.train import videos as videos_module
 from oasis.train.dataset import (
     FAMILIES,
@@ -30,6 +30,7 @@ from oasis.train.dataset import (
     motion_of,
     reduce_by_2,
     training_clips,
+    with_moving_object,
 )
 from oasis.train.losses import warped_difference_loss
 
@@ -376,7 +377,7 @@ def test_the_motion_of_videos_that_memory_does_not_hold_is_estimated_for_their_c
 
 def test_an_object_moves_with_its_texture_along_a_straight_line() -> None:
     texture = np.random.default_rng(0).integers(1, 256, (64, 64, 3), dtype=np.uint8)
-    moved = objects.with_moving_object(np.zeros((9, 64, 64, 3), np.uint8), texture, np.random.default_rng(3))
+    moved = with_moving_object(np.zeros((9, 64, 64, 3), np.uint8), texture, np.random.default_rng(3))
     inside = moved.any(axis=-1)
     assert inside.any(axis=(1, 2)).all() and not inside.all(axis=(1, 2)).any()
     for number in range(8):  # the next frame is this one, shifted by a few pixels, but at the borders
