@@ -31,9 +31,8 @@ from oasis.networks.stack.unchanged import share_to_compute
 from oasis.networks.upscaler import Network
 from oasis.upscaling.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segments
 from oasis.upscaling.kernels import fastest_kernels
-from oasis.upscaling.memory import network_bytes, tiles_that_fit
+from oasis.upscaling.memory import network_bytes, stored_bytes, tiles_that_fit
 from oasis.upscaling.processes import SINGLE_PROCESS
-from oasis.upscaling.recurrent import feature_bytes
 from oasis.upscaling.run import peak_memory_mib
 from oasis.upscaling.worker import SegmentWorker
 
@@ -138,7 +137,7 @@ def estimate(model: Network, job: Job, *, frames: int | None = None) -> Estimate
 
 def _backward_pass_bytes(model: Network, source: Source, frames: int) -> int:
     """Return the memory for the input frames and features that a bidirectional network holds; 0 for others."""
-    if not (features := frames * feature_bytes(model, source)):
+    if not (features := frames * stored_bytes(model, source.height, source.width)):
         return 0
     inputs = frames * 3 * source.height * source.width * model.dtype.itemsize
     return min(features, memory_budget(model.device)) + inputs

@@ -20,16 +20,10 @@ from oasis.upscaling.memory import requirements, stored_bytes
 _WORKING_FRAMES = 100  # an upper bound on the memory of one step, in the features of so many frames
 
 
-def feature_bytes(model: Network, clip: Source) -> int:
-    """Return the bytes of features that a recurrent network stores per frame until that frame is upscaled."""
-    return stored_bytes(model, clip.height, clip.width)
-
-
 def check_memory(model: Network, clip: Source, count: int) -> None:
     """Raise UserError if a pass over `count` frames does not fit in memory, or its features in the temporary folder."""
-    if (count + _WORKING_FRAMES) * feature_bytes(model, clip) < min(
-        memory_budget(model.device), free_bytes(model.device)
-    ):
+    features = (count + _WORKING_FRAMES) * stored_bytes(model, clip.height, clip.width)
+    if features < min(memory_budget(model.device), free_bytes(model.device)):
         return  # tracing the network would take longer than such a clip
     needed = requirements(model, None, count, clip.height, clip.width)
     folder = Path(tempfile.gettempdir())

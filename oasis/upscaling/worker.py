@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 from statistics import fmean
@@ -30,38 +30,34 @@ from oasis.networks.stack.tiles import retry_in_smaller_tiles
 from oasis.networks.upscaler import Network
 from oasis.upscaling import recurrent
 from oasis.upscaling.job import FinishedSegments, Job, Segment, frame_range
-from oasis.upscaling.memory import tiles_that_fit
+from oasis.upscaling.memory import stored_bytes, tiles_that_fit
 from oasis.upscaling.processes import ProcessRank
 
 
+@dataclass(eq=False)
 class SegmentWorker:
     """One process's share of a clip."""
 
-    def __init__(
-        self,
-        model: Network,
-        job: Job,
-        store: FinishedSegments,
-        process: ProcessRank,
-        progress: Callable[[int], Any],
-    ) -> None:
+    model: Network
+    job: Job
+    store: FinishedSegments
+    process: ProcessRank
+    progress: Callable[[int], Any]
+
+    def __post_init__(self) -> None:
+        model, job, world = self.model, self.job, self.process.world
         if model.scale % job.scale:
             raise UserError(f"scale is {job.scale}; it must be a divisor of {model.scale}, the scale of {model.name!r}")
-        if job.whole_clip and process.world > 1:
+        if job.whole_clip and world > 1:
             raise UserError(
-                f"{model.name} processes whole clips, which cannot be split across {process.world} processes; pass "
+                f"{model.name} processes whole clips, which cannot be split across {world} processes; pass "
                 "--tile, or use one process"
             )
         self.capabilities = capabilities_of(model)
-        self.model = model
-        self.job = job
-        self.store = store
-        self.process = process
-        self.progress = progress
         self.tiling = job.tiling
         self.finished_frames = 0  # frames finished in the current segment
         self.checked_memory = False  # whether the tile size was checked against free memory
-        self.records = store.intact_notes()  # read once: what others finish meanwhile must not change the plan
+        self.records = self.store.intact_notes()  # read once: what others finish meanwhile must not change the plan
         self.previous_chunk: Chunk[Frame] | None = None
         self.last_output: Output | None = None  # of the last segment that this process made
         self.whole_clip: Iterator[Output] | None = None  # the one call that makes all segments of a whole clip
@@ -199,7 +195,7 @@ class SegmentWorker:
         source = self.job.source
         stop = len(self.job.times)
         first, state = recurrent.load_checkpoint(self.store.folder, needed, model.device)
-        if recurrent.feature_bytes(model, source):
+        if stored_bytes(model, source.height, source.width):
             recurrent.check_memory(model, source, stop - first)
             logger.info(f"{source.path}: {model.name} first runs a backward pass over all {stop - first} frames")
         for number, frame in enumerate(read_ahead(islice(upright_frames(source), first, stop), 4), first):
