@@ -142,9 +142,7 @@ class Convention:
 
     def padded_side(self, pixels: int) -> int:
         """Return the smallest allowed height or width of at least `pixels`, without the `margin`."""
-        if self.margin:
-            return self.network_side(pixels + 2 * self.margin) - 2 * self.margin
-        return self.network_side(pixels)
+        return self.network_side(pixels + 2 * self.margin) - 2 * self.margin
 
     def network_side(self, pixels: int) -> int:
         """Return the smallest height or width of at least `pixels` that the network itself takes."""

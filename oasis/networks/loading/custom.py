@@ -329,19 +329,15 @@ def _run_cell(
     if (first := next(frames, None)) is None:
         return
 
-    def neighbours(number: int, length: int) -> list[int]:
-        last = length - 1
-        indices = [number - 1, number, number + 1]
-        if convention.window_padding in ("reflection", "reflection_circle"):
-            indices = [last - abs(last - abs(index)) for index in indices]
-        return [min(max(index, 0), last) for index in indices]
-
     def join(window: list[Tensor]) -> Tensor:
         return _to_layout(torch.stack(window), convention.layout or "bchw").contiguous()
 
     arguments = cells.parse(str(convention.cell))
     scale = (convention.scale or 1) // (convention.pre_upsample or 1)
     initial = [cells.initial_value(argument, first[None], scale) for argument in arguments]
+    is_reflected = convention.window_padding in ("reflection", "reflection_circle")
+    three_frames = Convention(window=3, window_padding="reflection" if is_reflected else "replicate")
+    neighbours = functools.partial(window_indices, convention=three_frames)
     windows = sliding_windows(itertools.chain([first], frames), 1, neighbours)
     output_of = functools.partial(_cell_output, convention=convention)
     for output in cells.unroll(step, arguments, initial, windows, join, output_of):

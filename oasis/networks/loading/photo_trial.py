@@ -50,11 +50,8 @@ def check_convention(model: CustomNetwork, rivals: list[Mapping[str, str]]) -> N
                     f"{model.name} restores photographs {gain:.2f} dB better with {_as_options(changes)}; pass that, "
                     f"or {_as_options(kept)} if it was trained so"
                 )
-    except (
-        FileNotFoundError,
-        ModuleNotFoundError,
-    ):  # the light package lacks the photographs, and cannot benchmark either
-        return
+    except (FileNotFoundError, ModuleNotFoundError):
+        return  # the light package lacks the photographs, and cannot benchmark either
     finally:
         model.convention = assumed
 

@@ -1,6 +1,5 @@
 """Run a model on tiny synthetic clips until one way of calling it returns upscaled frames."""
 
-import contextlib
 import dataclasses
 import functools
 import math
@@ -12,7 +11,8 @@ from typing import Any
 
 import torch
 import torch.nn.functional as F
-from torch import Tensor, nn
+from torch import Tensor
+from torch.nn.modules.module import register_module_forward_hook
 
 from oasis.core.observer import cuda_calls
 from oasis.core.runs.seeding import seeded
@@ -100,7 +100,7 @@ class Trial:
         self.largest_result, finished = (), set[int]()
         size = f"{len(inputs)} frames of {inputs.shape[3]}x{inputs.shape[2]}"
         try:
-            with self.model.running(), seeded(), _noting_finished_modules(finished):
+            with self.model.running(), seeded(), register_module_forward_hook(lambda m, *_: finished.add(id(m))):
                 result = self.model.call(inputs)
         except (Exception, SystemExit) as error:
             self._note_failure(str(convention.layout), error, len(finished), size)
@@ -309,12 +309,6 @@ class Trial:
             header = f"class Wrapper({type(self.model.network).__name__}):\n    def forward(self, clip):"
         lines = [" " * indent + line.format(call=call) for line in body]
         return "\n".join([f"{header}  # (b, t, 3, h, w) to (b, t, 3, scale * h, scale * w)", *lines])
-
-
-@contextlib.contextmanager
-def _noting_finished_modules(finished: set[int]) -> Iterator[None]:
-    with nn.modules.module.register_module_forward_hook(lambda module, *_: finished.add(id(module))):
-        yield
 
 
 def _cell_conventions(convention: Convention) -> Iterator[Convention]:
