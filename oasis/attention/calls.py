@@ -326,7 +326,13 @@ class AttentionCall:
         Raises:
             UserError: If the pattern is local and no grid is known, or for the reasons of `check_summary`.
         """
-        return attend_under_pattern(self, pattern, heads, backend)
+        heads = head_index(heads, self.query) if isinstance(heads, list) else heads
+        if pattern.kind == GLOBAL.kind:
+            return _attend_densely(self, heads)
+        if self.has_own_scores or self.has_other_keys:
+            return _attend_to_scores(self, pattern, heads, backend)
+        count = len(range(self.query.shape[1])[heads] if isinstance(heads, slice) else heads)
+        return attend_with_kernels(self, (pattern,) * count, heads, backend).to(self.value)
 
     def check_summary(self, backend: str = "folded") -> None:
         """Raise UserError unless summary keys can stand in for this call's keys.
@@ -396,19 +402,6 @@ class CombinedObserver:
                 "call"
             )
         return outputs[0] if outputs else None
-
-
-def attend_under_pattern(
-    call: AttentionCall, pattern: Pattern, heads: HeadIndex, backend: str
-) -> Float[Tensor, "b h n e"]:
-    """Compute some heads under one pattern; see `AttentionCall.attend`."""
-    heads = head_index(heads, call.query) if isinstance(heads, list) else heads
-    if pattern.kind == GLOBAL.kind:
-        return _attend_densely(call, heads)
-    if call.has_own_scores or call.has_other_keys:
-        return _attend_to_scores(call, pattern, heads, backend)
-    count = len(range(call.query.shape[1])[heads] if isinstance(heads, slice) else heads)
-    return attend_with_kernels(call, (pattern,) * count, heads, backend).to(call.value)
 
 
 def attend_with_kernels(

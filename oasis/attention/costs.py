@@ -8,6 +8,7 @@ from typing import Any
 
 from .calls import AttentionCall
 from .patterns import GLOBAL, Pattern, parse_pattern
+from .patterns.grid import Grid
 from .patterns.pairs import attended_pairs
 
 
@@ -37,14 +38,16 @@ def why_routing_saves_nothing(call: AttentionCall) -> str:
 
 def with_costs(call: AttentionCall, rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Add the name, grid and FLOPs of a layer to rows that have a `pattern`; see `oasis.routing.layers.joined_rows`."""
-    grid = call.key_tokens.grid
     shared = {
         "module": layer_name(call),
-        "T": grid.t,
-        "H": grid.h,
-        "W": grid.w,
+        **grid_columns(call.key_tokens.grid),
         "dense_flops": head_flops(call, GLOBAL),
         "saves_nothing": why_routing_saves_nothing(call),
     }
     flops = {name: head_flops(call, parse_pattern(name)) for name in {row["pattern"] for row in rows}}
     return [{**row, **shared, "flops": flops[row["pattern"]]} for row in rows]
+
+
+def grid_columns(grid: Grid) -> dict[str, int]:
+    """Return a grid as the columns T, H and W of heads.csv."""
+    return {"T": grid.t, "H": grid.h, "W": grid.w}

@@ -105,10 +105,6 @@ def head_statistics(
     )
 
 
-def _text_tokens(call: AttentionCall) -> int:
-    return call.query.shape[2] - call.grid.tokens
-
-
 def _head_rows(call: AttentionCall, patterns: Sequence[Pattern], parts: Sequence[_Measured]) -> list[Row]:
     kl = _kl_of_queries(parts)
     uniform = _mean_uniform_kl(parts).tolist()
@@ -118,7 +114,7 @@ def _head_rows(call: AttentionCall, patterns: Sequence[Pattern], parts: Sequence
         {
             "layer": call.layer,
             "dtype": str(call.query.dtype).removeprefix("torch."),
-            "pattern": replace(pattern, text=_text_tokens(call)).name,
+            "pattern": replace(pattern, text=call.text_tokens).name,
             "head": head,
             **_kl_columns(kl[index, head], uniform[index]),
             "out_err": output_error[index][head],
@@ -194,7 +190,7 @@ def _mean_by_head(parts: Sequence[Float[Tensor, "b heads m"]]) -> list[float]:
 
 def _text_rows(call: AttentionCall, parts: Sequence[_Measured]) -> list[Row]:
     """Return the mean attention mass on the tokens outside the grid, if there are any."""
-    if not _text_tokens(call):
+    if not call.text_tokens:
         return []
     masses = _mean_by_head([part.diagnostics.text_mass for part in parts])
     return [{"layer": call.layer, "head": head, "text_mass": mass} for head, mass in enumerate(masses)]
@@ -220,14 +216,14 @@ def _measure(call: AttentionCall, patterns: Sequence[Pattern], queries: int | No
                 f"the {name} of layer {call.layer} contains NaN or infinity; check the input and weights, or run the "
                 "model in float32"
             )
-    patterns = [replace(pattern, text=_text_tokens(call)) for pattern in patterns]
+    patterns = [replace(pattern, text=call.text_tokens) for pattern in patterns]
     if call.has_other_keys or call.has_own_scores:
         return _measure_rows(call, patterns, queries)
     return _measure_fused(call, patterns, queries, fast)
 
 
 def _measure_fused(call: AttentionCall, patterns: Sequence[Pattern], queries: int | None, fast: bool) -> _Measured:
-    grid, video = call.grid, slice(_text_tokens(call), None)
+    grid, video = call.grid, slice(call.text_tokens, None)
     query, key, value, bias = call.for_kernels()
     can_reuse_output = bias is None and _can_reuse_output(call, query, value)
     query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results
@@ -376,8 +372,3 @@ class HeadProbe:
             rows += [row | {"head": numbers[row["head"]]} for row in new]
         self.tick()
         return output if self.returns_output and not is_autocast_enabled(call.query.device.type) else None
-
-
-def grid_columns(grid: Grid) -> dict[str, int]:
-    """Return a grid as the columns T, H and W of heads.csv."""
-    return {"T": grid.t, "H": grid.h, "W": grid.w}

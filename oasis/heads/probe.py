@@ -10,7 +10,8 @@ from jaxtyping import UInt8
 from torch import Tensor
 
 from oasis.attention.calls import CombinedObserver, Observer
-from oasis.attention.statistics import QUERIES, HeadProbe, grid_columns
+from oasis.attention.costs import grid_columns
+from oasis.attention.statistics import QUERIES, HeadProbe
 from oasis.heads.models import ModelAdapter
 from oasis.routing import Pattern
 from oasis.routing.heads import COLUMNS, DENSITY

@@ -115,7 +115,8 @@ def join_parts(parts: Sequence[CallFields], heads: int, name: str) -> CallFields
     """
     first = parts[0]
     queries = [part["query"] for part in parts]
-    if len(parts) == 1 and _has_whole_heads(queries[0], heads or 1):
+    has_whole_heads = queries[0].ndim > 3 or (queries[0].ndim == 3 and len(queries[0]) % (heads or 1) == 0)
+    if len(parts) == 1 and has_whole_heads:
         return first
     if not heads and queries[0].ndim > 3 and all(part["digest"] for part in parts):
         axis, order = _traced_axis(parts, name), None
@@ -134,10 +135,6 @@ def join_parts(parts: Sequence[CallFields], heads: int, name: str) -> CallFields
         joined["mask"] = join([part["mask"].expand(*part["query"].shape[:-1], part["key"].shape[-2]) for part in parts])
     positions = Positions.joined([part["positions"] for part in parts]) if axis == 0 else first["positions"]
     return {**first, **joined, "compute": compute, "positions": positions if order is None else positions.select(order)}
-
-
-def _has_whole_heads(query: Tensor, heads: int) -> bool:
-    return query.ndim > 3 or (query.ndim == 3 and len(query) % heads == 0)
 
 
 def _traced_axis(parts: Sequence[CallFields], name: str) -> int:

@@ -12,7 +12,7 @@ import weakref
 from collections import Counter, deque
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -29,14 +29,6 @@ from .tracer import Tracer
 CHANGED = "the call did not occur when this input shape was traced; the next forward pass is traced again"
 MAX_SHADOW_OF_SLICE = 2**24
 """The elements of a long video above which a slice of it is not numbered, unless it is at least a quarter of it."""
-
-
-class TracedCall(NamedTuple):
-    """The numbers of a call's queries and keys on the CPU, or the reason why it has none; see `Location`."""
-
-    numbers: Sequence[Tensor] = ()
-    reason: str = ""
-    follows: bool = False
 
 
 @dataclass(eq=False)
@@ -243,42 +235,40 @@ class Locator:
         current.calls[path] += 1
         if current.is_traced:
             with self.tracer.unobserved(), torch.inference_mode(False):
-                location = self._location_of(current, self._trace(current, query, key, value))
+                location = self._trace(current, query, key, value)
                 current.record[site] = location._replace(has_constant_values=_is_constant(self.tracer.tokens(value)))
         current.is_stale |= site not in current.record
         location = self._latest[site] = current.record.get(site, Location(reason=CHANGED))
         return location
 
-    def _trace(self, current: _Pass, query: Tensor, key: Tensor, value: Tensor) -> TracedCall:
+    def _trace(self, current: _Pass, query: Tensor, key: Tensor, value: Tensor) -> Location:
         shadows = self.tracer.shadows
         current.cached += filter(None, map(shadows.of, (key, value)))
         shadow = shadows.of(query)
         follows = shadow is not None and shadow.layer > self._layer_start
         cells = compact(shadows.read(query))
         if cells.shape[-2] == 1 < min(cells.shape[-1], query.shape[-2]):
-            return TracedCall(reason=CHANNELS, follows=follows)
+            return Location(reason=CHANNELS, follows=follows)
         queries, keys = (self._sequences(x, query.shape[:-2]) for x in (query, key))
         if keys is not None and keys.max() < 0:  # a fused rotary embedding loses the keys, but not their values
             is_fixed = queries is not None and queries.shape == keys.shape and _is_constant(queries, keys)
             keys = self._sequences(value, query.shape[:-2])
             queries = keys if is_fixed else queries  # scores that depend on no input mix the values among themselves
         if queries is None or keys is None:
-            return TracedCall(reason=IRREGULAR, follows=follows)
-        return TracedCall((queries, keys), follows=follows)
+            return Location(reason=IRREGULAR, follows=follows)
+        return self._location_of(current, queries, keys)._replace(follows=follows)
 
-    def _location_of(self, current: _Pass, call: TracedCall) -> Location:
-        if not call.numbers:
-            return Location(reason=call.reason, follows=call.follows)
+    def _location_of(self, current: _Pass, queries: Tensor, keys: Tensor) -> Location:
+        """Return the location of a call from the numbers of its queries and keys on the CPU."""
         for numbers, location in self._recent:
-            if all(map(torch.equal, numbers, call.numbers)):
-                return location._replace(follows=call.follows)
-        queries, keys = call.numbers
+            if all(map(torch.equal, numbers, (queries, keys))):
+                return location
         is_video = current.first.ndim > 3 or queries.shape[1] in current.first.shape
         location = locate(self.tracer.sources, queries, keys, current.video if is_video else None)
-        self._recent.append((call.numbers, location))
+        self._recent.append(((queries, keys), location))
         if self.needs_history and self._has_earlier_clips(queries, keys):
             self._records[ALWAYS_TRACED] = {}
-        return location._replace(follows=call.follows)
+        return location
 
     def _has_earlier_clips(self, queries: Tensor, keys: Tensor) -> bool:
         own, seen = ({s.clip for s, _ in self.tracer.sources.among(x) if s.kind == "grid"} for x in (queries, keys))

@@ -128,10 +128,7 @@ class Sources:
 
     def of(self, number: int) -> Source | None:
         """Return the source of a number."""
-        return self._sources[self._index(number)] if number >= 0 else None
-
-    def _index(self, number: int) -> int:
-        return bisect.bisect_right(self._firsts, number) - 1
+        return self._sources[bisect.bisect_right(self._firsts, number) - 1] if number >= 0 else None
 
     def among(self, numbers: Tensor) -> Iterator[tuple[Source, Tensor]]:
         """Yield the sources of some numbers, newest first, each with the mask of its own."""
