@@ -1,11 +1,11 @@
 """Find the steps at which each storage is held although nothing needs it.
 
-The first of the `_RULES` that applies to a storage decides. No rule covers the steps up to the last one at which
+The first rule in `Usages` that applies to a storage decides. No rule covers the steps up to the last one at which
 unknown code may have touched it.
 """
 
 import functools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -131,9 +131,36 @@ class Usages:
         """Return when the storages are idle."""
         spans: list[Span] = []
         for usage in self.of.values():
-            spans_of = next(spans_of for applies, spans_of in _RULES if applies(self, usage))
-            spans += (span for span in spans_of(self, usage) if span.steps and span.bytes)
+            if not self.is_reachable_from_outside(usage):
+                found = self._spans_of_weight(usage) if usage.is_loaded else self._spans_of_tensor(usage)
+                spans += (span for span in found if span.steps and span.bytes)
         return spans
+
+    def _spans_of_weight(self, usage: Usage) -> Iterable[Span]:
+        if not usage.is_fully_known:  # unknown code may need it, in this clip and in the next
+            return ()
+        if not usage.uses:
+            return self.unused_weight(usage)
+        if not self.is_copied_weight(usage):
+            return self.weight_between_stages(usage)
+        return self.converted_weight(usage) if self.is_converted_after_upload(usage) else self.copied_weight(usage)
+
+    def _spans_of_tensor(self, usage: Usage) -> Iterable[Span]:
+        if self.is_interface_of_module(usage):
+            return ()
+        if self.is_checkpoint(usage):
+            return self.checkpoint(usage)
+        if usage.storage.maker is None:  # no operator made it
+            return ()
+        if self.scope.run.backward is not None and self.is_kept_by_autograd(usage):  # the backward pass needs it
+            return ()
+        if self.is_cached_by_autocast(usage):
+            return self.cached_cast(usage)
+        if self.is_kept_by_autograd(usage):
+            return self.saved_tensor(usage)
+        if not usage.reads:
+            return self.unread_tensor(usage)
+        return self.overwritten_state(usage) if self.is_overwritten_at_last(usage) else self.read_tensor(usage)
 
     @functools.cached_property
     def shared_weights(self) -> dict[str, Step]:
@@ -155,30 +182,18 @@ class Usages:
         """It shares its memory, or holds weights that a kernel reads where no operator shows them."""
         return usage.storage.is_shared or not self._used_unseen.isdisjoint(usage.storage.weights)
 
-    def is_unused_weight(self, usage: Usage) -> bool:
-        """It was loaded, and no step uses it."""
-        return usage.is_loaded and not usage.uses
-
     def is_copied_weight(self, usage: Usage) -> bool:
         """It was loaded, and only served to compute other weights outside all modules."""
         is_only_copied = all(step.is_on_weights and step.call.caller.kind != "module" for step in usage.uses)
-        return usage.is_loaded and is_only_copied and not self._uses_in_model(usage)
+        return is_only_copied and not self._uses_in_model(usage)
 
     def is_converted_after_upload(self, usage: Usage) -> bool:
         """It came from the host, and was only converted to a narrower dtype, which then took its place."""
-        if not (self.is_copied_weight(usage) and _is_upload(usage.storage) and len(usage.uses) == 1):
+        if not (_is_upload(usage.storage) and len(usage.uses) == 1):
             return False
         (use,) = usage.uses
         is_replaced = usage.life.stop <= use.index + 2
         return is_replaced and use.operator.name == "_to_copy" and use.results[0].bytes < usage.storage.bytes
-
-    def is_weight(self, usage: Usage) -> bool:
-        """It was loaded."""
-        return usage.is_loaded
-
-    def is_weight_of_unknown_use(self, usage: Usage) -> bool:
-        """It was loaded, and unknown code may need it, in this clip and in the next."""
-        return usage.is_loaded and not usage.is_fully_known
 
     def is_interface_of_module(self, usage: Usage) -> bool:
         """It is an input or a result of the recorded module, or what that keeps for its next call."""
@@ -188,14 +203,6 @@ class Usages:
         """It was loaded together with tensors that are copied into the model, and is used for nothing else."""
         return _only_fills_weights(usage) and usage.source in self._checkpoints
 
-    def has_unknown_maker(self, usage: Usage) -> bool:
-        """No operator made it."""
-        return usage.storage.maker is None
-
-    def is_needed_by_autograd(self, usage: Usage) -> bool:
-        """Autograd may keep it, and a backward pass runs."""
-        return self.scope.run.backward is not None and self.is_kept_by_autograd(usage)
-
     def is_cached_by_autocast(self, usage: Usage) -> bool:
         """Autocast made it from a weight."""
         return bool(usage.storage.weights) and AUTOCAST in usage.touches[0].operator.traits
@@ -204,19 +211,11 @@ class Usages:
         """Autograd recorded an operator that made or read it."""
         return any(AUTOGRAD in step.operator.traits for step in usage.touches)
 
-    def is_never_read(self, usage: Usage) -> bool:
-        """No operator reads it."""
-        return not usage.reads
-
     def is_overwritten_at_last(self, usage: Usage) -> bool:
         """It is a state whose last values are not read."""
         return usage.touches[-1] is not usage.reads[-1] and usage.storage in usage.touches[-1].results
 
     # The spans of the rules
-
-    def no_spans(self, usage: Usage) -> Iterable[Span]:
-        """Nothing is promised."""
-        return ()
 
     def unused_weight(self, usage: Usage) -> Iterator[Span]:
         """It need not be loaded."""
@@ -308,25 +307,6 @@ class Usages:
 
     def _is_constant(self, storage: Storage) -> bool:
         return self._has_input and storage.dependence == Dependence.CONSTANT
-
-
-_RULES: tuple[tuple[Callable[[Usages, Usage], bool], Callable[[Usages, Usage], Iterable[Span]]], ...] = (
-    (Usages.is_reachable_from_outside, Usages.no_spans),
-    (Usages.is_weight_of_unknown_use, Usages.no_spans),
-    (Usages.is_unused_weight, Usages.unused_weight),
-    (Usages.is_converted_after_upload, Usages.converted_weight),
-    (Usages.is_copied_weight, Usages.copied_weight),
-    (Usages.is_weight, Usages.weight_between_stages),
-    (Usages.is_interface_of_module, Usages.no_spans),
-    (Usages.is_checkpoint, Usages.checkpoint),
-    (Usages.has_unknown_maker, Usages.no_spans),
-    (Usages.is_needed_by_autograd, Usages.no_spans),
-    (Usages.is_cached_by_autocast, Usages.cached_cast),
-    (Usages.is_kept_by_autograd, Usages.saved_tensor),
-    (Usages.is_never_read, Usages.unread_tensor),
-    (Usages.is_overwritten_at_last, Usages.overwritten_state),
-    (lambda usages, usage: True, Usages.read_tensor),
-)
 
 
 def is_loaded(storage: Storage) -> bool:
