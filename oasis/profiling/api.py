@@ -328,7 +328,8 @@ def _with_times(
         split = breakdown.without_overhead(split, latency.seconds, root=root)
     elif is_on_gpu or not events:
         reason = NO_KERNELS if events else "it compiled or another profiler was running"
-        costs = costs.with_notes(f"Warning: the model's time is not split by layer or kind, because {reason}.")
+        warning = f"Warning: the model's time is not split by layer or kind, because {reason}."
+        costs = replace(costs, notes=(*costs.notes, warning))
         split = {}
     kinds = seconds_by_kind(split)
     total = costs.total._replace(seconds=latency.seconds, first_seconds=latency.first_call_seconds, kinds=kinds.get(""))

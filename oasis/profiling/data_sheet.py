@@ -48,11 +48,6 @@ class Gpu:
         """The memory that torch can use."""
         return min(self.memory_gib, self.usable_gib or self.memory_gib)
 
-    @property
-    def cache_bytes(self) -> int:
-        """The size of its L2 cache."""
-        return round(self.cache_mib * 2**20)
-
     def holds(self, peak_bytes: float, processes: int = 1) -> bool:
         """Return whether tensors of this size fit, beside the CUDA context of each process."""
         return peak_bytes + processes * RESERVED_BYTES <= self.capacity_gib * 2**30

@@ -136,10 +136,6 @@ class CostTable:
     left_out: Mapping[str, int] = field(default_factory=dict)
     why_no_flops: str = ""
 
-    def with_notes(self, *notes: str) -> "CostTable":
-        """Return the table with further notes."""
-        return replace(self, notes=(*self.notes, *notes))
-
     def as_routed(self, saved_flops: int = 0) -> "CostTable":
         """Return the table of a routed model, which ends with the FLOPs that the routing saves."""
         flops, attention = self.total.flops or 1, sum(self.attention.values())

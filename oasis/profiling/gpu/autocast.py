@@ -6,10 +6,9 @@ torch says which operators are listed, and whether autocast is on. Only their po
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -95,12 +94,15 @@ class Autocast:
     def call(self, func: Any, run: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Run an operator in the precision of its policy. Nothing within it is cast again."""
         name = func.overloadpacket.__name__
-        with self._suspended():
+        self._thread.is_suspended = True
+        try:
             if _POLICIES.get(name) == _RESULT:
                 return self._with_result_in_float32(func, run, args, kwargs)
             cast_args, cast_kwargs = self._cast_all(name, args, kwargs)
             result = run(*cast_args, **cast_kwargs)
             return result.to(args[0].dtype) if name in _CASTS_BACK and isinstance(result, Tensor) else result
+        finally:
+            self._thread.is_suspended = False
 
     def cast_arguments(self, name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Any, Any]:
         """Return the arguments of a function that does not reach the dispatcher, as its operator would get them."""
@@ -108,14 +110,6 @@ class Autocast:
         if self._thread.dtype is None or self._thread.is_suspended or f"aten::{name}" not in self._listed:
             return args, kwargs
         return self._cast_all(name, args, kwargs)
-
-    @contextlib.contextmanager
-    def _suspended(self) -> Iterator[None]:
-        self._thread.is_suspended = True
-        try:
-            yield
-        finally:
-            self._thread.is_suspended = False
 
     def _with_result_in_float32(self, func: Any, run: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Run an operator that converts its input while it reads it."""

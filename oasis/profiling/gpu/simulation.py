@@ -24,6 +24,8 @@ from .device import SimulatedGpu
 from .redirection import AS_TORCH_SEES_IT, META, ToSimulatedGpu
 
 _CUDA = torch.device("cuda", 0)
+_ATTRIBUTES = {"device": (_CUDA, AS_TORCH_SEES_IT), "is_cuda": (True, False), "is_meta": (False, True)}
+"""The attributes of a tensor on the GPU: for the program, and for torch's code."""
 _MEMORY_NOW = ("memory_allocated", "memory_reserved", "memory_cached")
 _MEMORY_AT_MOST = ("max_memory_allocated", "max_memory_reserved", "max_memory_cached")
 
@@ -39,14 +41,20 @@ class Simulation:
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
         """Replace the functions for a block. They answer for the GPU only `in_thread`."""
+        clear_cache = torch.clear_autocast_cache
+
+        def clear_autocast_cache() -> None:
+            self._device.autocast.clear_cache()
+            clear_cache()
+
         replacements: list[tuple[Any, dict[str, Any]]] = [
-            (torch, self._functions_of_torch()),
+            (torch, {"compile": self._compile, "clear_autocast_cache": clear_autocast_cache}),
             (torch, {"meta": torch.cuda}),  # checkpointing looks up the module of its tensors' device by name
             (torch.autocast, {"__init__": _for_cuda(torch.autocast.__init__)}),
             (torch.cuda.CUDAGraph, {"__new__": _refuse_graph}),
             (torch.distributions.Distribution, {"_validate_args": False}),  # the checks read values
             (torch.distributed, {"_verify_params_across_processes": lambda *_: None}),  # and so does this one
-            (Tensor, self._properties()),
+            (Tensor, {name: self._property(name, *answers) for name, answers in _ATTRIBUTES.items()}),
         ]
         if swap_contents is None:
             replacements.append((nn.Module, {"_apply": _keeping_ties(nn.Module._apply)}))
@@ -82,7 +90,7 @@ class Simulation:
             card.capability,
             on_question=lambda: self._recorder.assume(ASKED_ABOUT_GPU),
             multi_processor_count=card.multiprocessors,
-            L2_cache_size=card.cache_bytes,
+            L2_cache_size=round(card.cache_mib * 2**20),
         )
 
         def free_and_total() -> tuple[int, int]:
@@ -111,15 +119,6 @@ class Simulation:
         pools = ("allocated", "reserved", "active", "requested")
         return defaultdict(int, {f"{pool}_bytes.all.{name}": size for pool in pools for name, size in sizes.items()})
 
-    def _functions_of_torch(self) -> dict[str, Any]:
-        clear_cache = torch.clear_autocast_cache
-
-        def clear_autocast_cache() -> None:
-            self._device.autocast.clear_cache()
-            clear_cache()
-
-        return {"compile": self._compile, "clear_autocast_cache": clear_autocast_cache}
-
     def _compile(self, model: Any = None, **options: Any) -> Any:
         """Stand for `torch.compile`, and note where the result is called, which runs eagerly."""
         if model is None:
@@ -134,11 +133,6 @@ class Simulation:
             return model(*args, **kwargs)
 
         return call
-
-    def _properties(self) -> dict[str, property]:
-        """Return the attributes of a tensor on the GPU: for the program, and for torch's code."""
-        answers = {"device": (_CUDA, AS_TORCH_SEES_IT), "is_cuda": (True, False), "is_meta": (False, True)}
-        return {name: self._property(name, *pair) for name, pair in answers.items()}
 
     def _property(self, name: str, for_program: object, for_torch: object) -> property:
         thread = self._recorder.thread

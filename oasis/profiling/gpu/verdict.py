@@ -10,7 +10,7 @@ from oasis.core.runs.formatting import list_names
 from oasis.profiling import kinds
 from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu import estimate, legacy
-from oasis.profiling.gpu.accuracy import COVERAGE, NETWORKS, VIDEO_MODELS, accuracy_of
+from oasis.profiling.gpu.accuracy import COVERAGE, NETWORKS, VIDEO_MODELS, Accuracy, accuracy_of
 from oasis.profiling.gpu.estimate import LOADING, REST, GpuCount, Scope
 from oasis.profiling.gpu.support import AMPERE, MAX_INDEX
 from oasis.profiling.idle.findings import Finding, IdleMemory, find_idle_memory
@@ -122,13 +122,13 @@ class Forecast:
     @property
     def seconds_range(self) -> tuple[float, float]:
         """The range of the time that the errors on other models support."""
-        low, high = accuracy_of(self._group).seconds
+        low, high = self._accuracy.seconds
         return low * self.seconds, high * self.seconds
 
     @property
     def peak_bytes_range(self) -> tuple[float, float]:
         """The range of the peak memory that the errors on other models support."""
-        low, high = accuracy_of(self._group).memory
+        low, high = self._accuracy.memory
         return low * self.peak_bytes, high * self.peak_bytes
 
     @property
@@ -154,8 +154,8 @@ class Forecast:
         return {joined(part, module): size for part, modules in parts for module, size in modules.items()}
 
     @property
-    def _group(self) -> str:
-        return VIDEO_MODELS if self.count.is_video else NETWORKS
+    def _accuracy(self) -> Accuracy:
+        return accuracy_of(VIDEO_MODELS if self.count.is_video else NETWORKS)
 
     @property
     def verdict(self) -> str:
@@ -165,7 +165,7 @@ class Forecast:
     def verdict_at(self, peak_bytes: int) -> str:
         """Say whether some peak fits, and "probably" if the range of the estimate or fragmentation may decide that."""
         gpu, processes = self.gpu, self.count.processes
-        answers = {gpu.holds(factor * peak_bytes, processes) for factor in accuracy_of(self._group).memory}
+        answers = {gpu.holds(factor * peak_bytes, processes) for factor in self._accuracy.memory}
         verdict = "fits" if gpu.holds(peak_bytes, processes) else "does not fit"
         return f"probably {verdict}" if len(answers) > 1 or gpu.is_nearly_full(peak_bytes, processes) else verdict
 
@@ -188,7 +188,7 @@ class Forecast:
 
     def unlike_the_validation(self) -> Iterator[str]:
         """Yield how this estimate differs from all measurements that it was compared with."""
-        accuracy = accuracy_of(self._group)
+        accuracy = self._accuracy
         if self.gpu.title not in accuracy.gpus:
             yield f"on the {self.gpu.title}"
         if self.count.precision.replace("bfloat16", "half") not in accuracy.precisions:
@@ -323,7 +323,7 @@ def warnings_on(forecasts: Sequence[Forecast], peaks: Sequence[int] = ()) -> Ite
 
 def on_range(forecast: Forecast) -> str:
     """Return the range of the estimates, for a text that shows them without it."""
-    accuracy = accuracy_of(forecast._group)
+    accuracy = forecast._accuracy
     memory, seconds = ("{:.0%} to {:.0%}".format(*factors) for factors in (accuracy.memory, accuracy.seconds))
     return f"From the errors on other models, the range is {memory} of an estimated peak, and {seconds} of a time."
 

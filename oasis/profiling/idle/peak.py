@@ -11,7 +11,7 @@ from oasis.profiling.gpu.estimate import OTHER_PROCESSES, WORKSPACE, Scope
 from oasis.profiling.idle.spans import is_loaded
 from oasis.profiling.idle.stages import Stages
 from oasis.profiling.trace import records
-from oasis.profiling.trace.records import CPU, HOST, Holder, Line
+from oasis.profiling.trace.records import CPU, HOST, Line
 from oasis.profiling.trace.steps import Run, Step, Storage
 
 WEIGHTS, TENSORS, ARRAYS, IMAGES, OTHER = "weights", "tensors", "arrays", "images", "other"
@@ -132,7 +132,7 @@ class PeakReader:
         if storage.origin == records.ARGUMENT and not self._scope.is_script:
             return "the inputs"
         if holders := storage.holders_at(moment):
-            return describe_holder(holders)
+            return f"only {holders[0]}" if holders[0].is_call else str(holders[0])
         if maker is None:
             return "no variable that was seen"
         if records.AUTOCAST in maker.operator.traits and storage.weights:
@@ -141,11 +141,6 @@ class PeakReader:
             return "autograd, for a backward pass"
         origin = f"made at {short_line(maker.line)}"
         return f"tensors {origin}" if holders is None else f"temporary or hidden tensors {origin}"
-
-
-def describe_holder(holders: Sequence[Holder]) -> str:
-    """Return the outermost variable among the holders of a storage, or say that only a call holds it."""
-    return f"only {holders[0]}" if holders[0].is_call else str(holders[0])
 
 
 def format_bytes(size: float, largest: float = 0) -> str:

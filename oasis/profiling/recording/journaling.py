@@ -144,7 +144,8 @@ class CallRecorder:
                 known = tree.names.setdefault(module, [])
                 if all(name != other for other, _ in known):
                     weights = tuple(dict.fromkeys(weight.number for weight, _ in self.register_weights(module)))
-                    kind = getattr(module, "original_name", None) if _is_scripted(module) else type(module).__name__
+                    is_scripted = isinstance(module, torch.jit._script.RecursiveScriptModule)
+                    kind = getattr(module, "original_name", None) if is_scripted else type(module).__name__
                     self.journal.add(records.Module(tree.number, name, str(kind), weights, is_norm(type(module))))
                     known.append((name, next(self._module_numbers)))
 
@@ -173,7 +174,3 @@ class CallRecorder:
                 self.describe(weight, tensor)
                 numbers.append(weight.number)
         self.journal.add(records.Use(tuple(numbers)))
-
-
-def _is_scripted(module: nn.Module) -> bool:
-    return isinstance(module, torch.jit._script.RecursiveScriptModule)

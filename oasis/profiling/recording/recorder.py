@@ -20,7 +20,7 @@ from torch.nn.modules import module as module_hooks
 
 from ...attention.observing import IS_OBSERVING
 from ...attention.positions.state import reachable_tensors
-from ...attention.tensors import CAST_FROM
+from ...attention.tensors import CAST_FROM, is_backward_pass
 from ...core.observer.patching import patched
 from ...core.versions.pytorch import ALWAYS_CALL, HAS_FAST_PATH_SWITCH, RELEASE, WeakIdKeyDictionary
 from ...errors import UserError
@@ -245,7 +245,7 @@ class Recorder(CallRecorder):
             yield from cuda_switches(is_convolution="conv" in name)
         if written and is_tracked(arguments.operands):
             yield records.AUTOGRAD
-        if torch._C._current_graph_task_id() != -1:
+        if is_backward_pass():
             yield records.BACKWARD
         is_narrowed = name == "_to_copy" and arguments.results[0].element_size() < arguments.operands[0].element_size()
         if is_narrowed and self.thread.function not in _CONVERSIONS:

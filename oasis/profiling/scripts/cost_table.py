@@ -23,7 +23,7 @@ from oasis.profiling.scripts.part_names import PartChoice
 from oasis.profiling.scripts.programs import Program
 from oasis.profiling.scripts.times import ScriptKinds, ScriptTimes
 from oasis.profiling.scripts.value_trials import check_invented_values
-from oasis.profiling.table import ATTENTION, CostRow, CostTable, with_attention
+from oasis.profiling.table import CostRow, CostTable, with_attention
 from oasis.profiling.trace.model import Trace
 
 if TYPE_CHECKING:
@@ -178,12 +178,8 @@ class ScriptCost:
             cost = replace(cost, conclusion=cost.costs.as_routed(count.saved_flops).conclusion)
         return replace(cost, forecasts=forecast_script(model, count, gpus))
 
-    def rows(self, depth: int) -> Iterator[CostRow]:
-        """Yield every part, each followed by its attention and by its modules down to a depth."""
-        for name in dict.fromkeys([*self.count.parts, *(self.times.seconds if self.times else ())]):
-            yield from (row for row in self._rows_of(name) if row.depth <= depth or row.type == ATTENTION)
-
     def _rows_of(self, name: str) -> Iterator[CostRow]:
+        """Yield a part, followed by its attention and by its modules."""
         part = self.count.parts.get(name, PartCount(""))
         count = part.count
         kinds = self.kinds.parts.get(name, {})
@@ -231,7 +227,8 @@ class ScriptCost:
     @property
     def costs(self) -> CostTable:
         """The table."""
-        rows = list(self.rows(sys.maxsize))
+        names = dict.fromkeys([*self.count.parts, *(self.times.seconds if self.times else ())])
+        rows = [row for name in names for row in self._rows_of(name)]
         overheads = {}
         if times := self.times:
             overheads = {LOADING: times.loading, WARM_UP: times.warm_up, REST: times.rest, "whole command": times.total}
@@ -275,7 +272,7 @@ class ScriptCost:
                 "* These times include warm-up and any compilation, because the script never repeated its first "
                 "calls. For warm times, pass it with placeholders, or give it several clips of one size."
             )
-        if hidden := ", ".join(self.times.missing(self.count.working_parts)):
+        if hidden := ", ".join(name for name in self.count.working_parts if name not in self.times.seconds):
             yield f"The time of {hidden} is in the row of the compiled function or CUDA graph that runs it."
         if unseen := ", ".join(self.kinds.without_kernels):
             yield f"Warning: the time of {unseen} is not split by layer or kind, because {NO_KERNELS}."

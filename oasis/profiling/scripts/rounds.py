@@ -58,10 +58,6 @@ class Rounds:
         """Return the model's time in each round."""
         return [times.modules for times in self.times[variant]]
 
-    def speed_ups(self) -> list[float]:
-        """Return how much faster the routed script was than the control, in each round."""
-        return ratios_of(self.seconds(CONTROL), self.seconds(ROUTED))
-
     def is_warm(self, variant: str) -> bool:
         """Return whether a variant's time is free of warm-up."""
         return all(times.is_warm for times in self.times[variant])
@@ -85,7 +81,8 @@ class Rounds:
             yield "no speed-up is stated, because only one of the control and the routed time is warm"
             return
         warmth = "" if self.is_warm(ROUTED) else ", both with warm-up"
-        yield f"the routing's own speed-up is {with_interval(self.speed_ups(), '{:.2f}x')} over the control{warmth}"
+        speed_ups = ratios_of(self.seconds(CONTROL), self.seconds(ROUTED))
+        yield f"the routing's own speed-up is {with_interval(speed_ups, '{:.2f}x')} over the control{warmth}"
 
 
 def time_rounds(

@@ -241,10 +241,6 @@ class ScriptTimes:
         """The seconds that are neither loading nor the model, such as those of reading and writing frames."""
         return max(self.total - self.loading - self.modules - self.warm_up, 0.0)
 
-    def missing(self, parts: list[str]) -> list[str]:
-        """Return the parts that have no time of their own."""
-        return [name for name in parts if name not in self.seconds]
-
 
 @dataclass(frozen=True)
 class ScriptKinds:

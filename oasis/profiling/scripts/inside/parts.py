@@ -161,7 +161,8 @@ class PartFinder:
         running = [id(module_of(frame)) for frame in script_frames()]
         parts = (index for index in named if modules[index]._modules and (index == 1 or id(modules[index]) in running))
         depth = max(parts, default=0)
-        top = int(len(modules) > 1 and not isinstance(modules[0], _CONTAINERS) and _is_block(modules[1]))
+        has_block = len(modules) > 1 and bool(modules[1]._modules) and not isinstance(modules[1], _CONTAINERS)
+        top = int(has_block and not isinstance(modules[0], _CONTAINERS))
         return ModulePlace(
             part=".".join(names[: depth + 1]),
             type=type(modules[depth]).__name__,
@@ -206,10 +207,6 @@ def is_setup(frame: FrameType) -> bool:
     """Return whether a frame sets a module up: its constructor, or diffusers' switch, which tries xformers out."""
     names = ("__init__", "set_use_memory_efficient_attention_xformers")
     return frame.f_code.co_name in names and module_of(frame) is not None
-
-
-def _is_block(module: nn.Module) -> bool:
-    return bool(module._modules) and not isinstance(module, _CONTAINERS)
 
 
 def _variables_of(module: nn.Module) -> Iterator[str]:

@@ -40,7 +40,7 @@ class HeadMeter(WatchingHandler):
         report(self.settings, "watched", part=name, torch=str(torch.__version__), **model)
         return _LayerReporter(self.settings, name)
 
-    def after_call(self, name: str, watcher: Watcher, *, is_whole: bool) -> None:
+    def after_call(self, name: str, watcher: Watcher) -> None:
         """Report which attention calls are not layers."""
         for reason, modules in watcher.omissions.calls.items():
             self.report_once("left out", part=name, reason=reason, module=next(iter(modules)))

@@ -61,7 +61,7 @@ class SummaryMeter(WatchingHandler):
             self._times[key] = {name: value / seconds[DENSE] for name, value in seconds.items()}
         return self._times[key]
 
-    def after_call(self, name: str, watcher: Watcher, *, is_whole: bool) -> None:
+    def after_call(self, name: str, watcher: Watcher) -> None:
         """Report the layers that have run."""
         self._probe.project(None)
         for index, entry in enumerate(self._waiting):

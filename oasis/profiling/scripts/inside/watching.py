@@ -55,7 +55,7 @@ class WatchingHandler(ABC):
         result = call()
         for path in self._watched[model]:
             if watcher := watcher_of(unwrap(model.get_submodule(path))):
-                self.after_call(joined(location.model_name, path), watcher, is_whole=module is model)
+                self.after_call(joined(location.model_name, path), watcher)
         return result
 
     def _start(self, name: str, model: nn.Module) -> Iterator[str]:
@@ -88,7 +88,7 @@ class WatchingHandler(ABC):
         """Return what finds the token positions of a watched module, if not the usual tracing."""
         return None
 
-    def after_call(self, name: str, watcher: Watcher, *, is_whole: bool) -> None:  # noqa: B027
+    def after_call(self, name: str, watcher: Watcher) -> None:  # noqa: B027
         """Act after a call of a watched part: of the whole, or of one of its submodules."""
 
     def report_once(self, kind: str, **fields: str) -> None:
