@@ -88,19 +88,14 @@ class HeadAblation:
         }
 
     @torch_threads(1)
-    def head_statistics(
-        self, loaded_clips: Sequence[clips.LoadedClip], patterns: Sequence[Pattern], *, importance: bool = True
-    ) -> pd.DataFrame:
+    def head_statistics(self, loaded_clips: Sequence[clips.LoadedClip], patterns: Sequence[Pattern]) -> pd.DataFrame:
         """Return the rows of heads.csv; with the column `importance` if the model allows a backward pass."""
         named_clips = [(clip.name, clip.lq) for clip in loaded_clips]
         heads = measure_heads(self.subject, named_clips, patterns).heads
-        if not importance:
-            return heads
         try:
             return with_importance(heads, self.subject, named_clips, patterns)
         except (NoGradient, RuntimeError, MemoryError) as error:  # such as an operator without a derivative
-            reason = one_line(error, 200)
-            logger.info(f"head importance from a backward pass was skipped: {reason}")
+            logger.info(f"head importance from a backward pass was skipped: {one_line(error, 200)}")
             return heads
 
     def execute(

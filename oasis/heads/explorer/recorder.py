@@ -18,12 +18,12 @@ from torch import Tensor, nn
 
 from oasis.attention.calls import AttentionCall
 from oasis.attention.map_format import Placement, spread
-from oasis.attention.maps import items_of
+from oasis.attention.maps import items_of, layer_maps
 from oasis.attention.statistics import QUERIES
 from oasis.core import files
 from oasis.errors import UserError
 from oasis.heads.explorer import storage
-from oasis.heads.explorer.sampled_maps import add_images, image_of_frame, record_layer
+from oasis.heads.explorer.sampled_maps import add_images, image_of_frame
 from oasis.heads.explorer.storage import Recording
 from oasis.heads.notebook import MAX_CELL_MAP_BYTES, html_of_explorer
 from oasis.heads.table import HeadTable
@@ -130,7 +130,7 @@ class HeadExplorer(HeadTable):
         for item in self._recordings[forward].keys() & set(items_of(call)):
             part, placement = (texts[item], Placement()) if len(texts) > 1 else (texts[0], Placement(item=item))
             recording = self._recordings[forward][item]
-            record_layer(recording, part, self.patterns, replace(placement, note=note), (), self._detail)
+            recording.layers[call.layer] = layer_maps(part, self.patterns, replace(placement, note=note), self._detail)
 
     def _new_recordings(self, call: AttentionCall, forward: int) -> dict[int, Recording]:
         """Return an empty recording for each batch item of a forward pass, the one to show first."""

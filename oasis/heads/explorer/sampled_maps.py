@@ -1,4 +1,4 @@
-"""Add the maps of `oasis.attention.maps` to a recording for the head explorer, with the images behind them."""
+"""Add the images behind the maps of `oasis.attention.maps` to a recording for the head explorer."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -7,36 +7,8 @@ from dataclasses import replace
 from einops import rearrange
 from torch import Tensor
 
-from oasis.attention.calls import AttentionCall
-from oasis.attention.map_format import Placement
-from oasis.attention.maps import layer_maps
-from oasis.attention.patterns import Pattern
 from oasis.heads.explorer import storage
 from oasis.heads.explorer.storage import Recording
-
-
-def record_layer(
-    recording: Recording,
-    call: AttentionCall,
-    patterns: Sequence[Pattern],
-    placement: Placement,
-    frames: Sequence[Tensor],
-    detail: float = 1.0,
-) -> None:
-    """Add the maps of one layer, and the images behind them, to a recording.
-
-    Args:
-        recording: The recording of the running forward pass.
-        call: The layer's attention.
-        patterns: The local patterns whose outline and attention mass are stored.
-        placement: The batch item to record, the image of each token frame of the clip, and the box of the whole grid.
-        frames: The images, "3 h w" in uint8.
-        detail: Scales the number of stored weights.
-    """
-    assert call.layer is not None
-    recording.layers[call.layer] = layer_maps(call, patterns, replace(placement, frames=()), detail)
-    if placement.frames:
-        add_images(recording, call.layer, frames, placement.frames.__getitem__)
 
 
 def add_images(recording: Recording, layer: int, frames: Sequence[Tensor], image_of: Callable[[int], int]) -> None:

@@ -4,7 +4,7 @@
 
     plan      `plan` loads the model and clips, and validates the request; `startup` overlaps that with the imports
     measure   `measure` collects the statistics, while `recording` and `typical_heads` keep attention maps
-    choose    `oasis.routing` applies the rule; `summaries` chooses summary keys, by importance or `output_change`
+    choose    `oasis.routing` applies the rule; `summaries` chooses summary keys, by importance or output change
     compare   `comparison` runs the dense and the routed model
     write     `answer` and `page` present the files that `results` reads; `attention_maps` draws the maps
 

@@ -10,10 +10,10 @@ from torch import Tensor
 
 from oasis.attention.calls import AttentionCall
 from oasis.attention.map_format import Placement, spread
-from oasis.attention.maps import items_of
+from oasis.attention.maps import items_of, layer_maps
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
-from oasis.heads.explorer.sampled_maps import image_of_frame, record_layer
+from oasis.heads.explorer.sampled_maps import add_images, image_of_frame
 from oasis.heads.explorer.storage import Recording
 from oasis.heads.models import ModelAdapter
 from oasis.heads.models.upscalers import UpscalerAdapter
@@ -62,7 +62,10 @@ class MapRecorder:
         for item in (items[index] for index in spread(MAX_ITEMS, len(items))):
             label = f"{self._label}, batch item {item}" if len(items) > 1 else self._label
             recording = self._recordings.setdefault(item, Recording(label))
-            record_layer(recording, call, self.patterns, self._placement(call, item), self._backgrounds, self.detail)
+            placement = self._placement(call, item)
+            recording.layers[call.layer] = layer_maps(call, self.patterns, placement, self.detail)
+            if placement.frames:
+                add_images(recording, call.layer, self._backgrounds, placement.frames.__getitem__)
 
     def _placement(self, call: AttentionCall, item: int) -> Placement:
         adapter: Any = self.adapter

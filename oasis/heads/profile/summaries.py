@@ -17,10 +17,11 @@ import numpy as np
 import pandas as pd
 import torch
 from torch import Tensor, nn
+from torch.nn.modules.module import register_module_forward_pre_hook
 from tqdm import tqdm
 
 from oasis.attention.calls import AttentionCall, Observer
-from oasis.attention.candidates import candidate_calls
+from oasis.attention.candidates import ChangeProbe, candidate_calls
 from oasis.attention.capture.watching import watch
 from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.costs import head_flops, with_costs
@@ -35,7 +36,6 @@ from oasis.core.runs.timing.rounds import device_clock, thread_clock
 from oasis.errors import UserError, one_line
 from oasis.heads.importance import PASSES, estimate_importance, frozen
 from oasis.heads.models import ModelAdapter
-from oasis.heads.profile.output_change import OUTPUT_CHANGE, output_changes
 from oasis.heads.savings import Forward, first_tensor, rounds_against_dense
 from oasis.heads.weight_hash import weights_sha256
 from oasis.routing.candidates import COLUMNS, Candidates, budget_of, candidate_patterns
@@ -43,6 +43,8 @@ from oasis.routing.heads import IMPORTANCE, PATTERNS, parse_local_patterns
 from oasis.routing.layers import joined_rows
 from oasis.routing.rules import Rule
 
+OUTPUT_CHANGE = "output_change"
+"""The error of restricting each head, without gradients: how much its projected output changes."""
 MAX_CLIPS = 4
 """`oasis profile` takes this many clips, evenly spaced; each costs about ten dense forward passes."""
 BACKWARD_PASSES = 8
@@ -237,6 +239,32 @@ def _importance(layers: _Layers, patterns: Sequence[Pattern], clips: int, run: O
     if unreached := layers.numbers - set(table["layer"]):
         raise NoGradient(f"no gradient reaches layer {min(unreached)}")
     return table.rename(columns={IMPORTANCE: "error"}).drop(columns="module")
+
+
+def output_changes(run: Callable[[Observer], Any], patterns: Sequence[Pattern]) -> pd.DataFrame:
+    """Measure the squared change of each head's output under each pattern, relative to the output of its layer.
+
+    Both are taken after the output projection: the next linear layer, if it is as wide as all heads. Where there is
+    none, they are taken as they are. This needs one forward pass, and the memory of one layer.
+
+    Args:
+        run: Calls the model once with an observer.
+        patterns: The local patterns to try.
+
+    Returns:
+        A table with the columns `layer`, `head`, `pattern` and `error`.
+    """
+    probe = ChangeProbe(patterns)
+    with torch.no_grad(), register_module_forward_pre_hook(probe.before_module):
+        run(probe)
+        probe.project(None)
+    rows = [
+        (layer, head, pattern.name, error)
+        for layer, changes in probe.changes.items()
+        for pattern, errors in zip(patterns, torch.stack(changes).sum(0).tolist(), strict=True)
+        for head, error in enumerate(errors)
+    ]
+    return pd.DataFrame(rows, columns=["layer", "head", "pattern", "error"])
 
 
 @torch.no_grad()

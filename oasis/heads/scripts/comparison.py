@@ -9,13 +9,12 @@ from typing import Any
 
 import numpy as np
 
-from oasis.core.runs.timing.machine import processor_name
 from oasis.heads.profile import answer
 from oasis.heads.profile.comparison import Sample, comparison_record
 from oasis.profiling.scripts.costs import ScriptCount
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.programs import Program
-from oasis.profiling.scripts.rounds import ABOUT_CONTROL, CONTROL, PLAIN, ROUTED, Rounds, time_rounds
+from oasis.profiling.scripts.rounds import ABOUT_CONTROL, CONTROL, PLAIN, ROUTED, time_rounds
 from oasis.routing import RoutingTable
 
 _DENSE_AGAIN = "dense again"
@@ -52,13 +51,6 @@ def compare_routings(
         for name, table in tables.items() if timed.replay_differs else ():
             outputs.run(replace(job, routing=table), f"for its output, {name}")
         errors = {name: outputs.mse(name) for name in (*tables, _DENSE_AGAIN)}
-    record = _record(timed, sample, tables, errors, rounds)
-    return record | {"dense_mse": errors[_DENSE_AGAIN], "device": timed.reports.gpus or processor_name("cpu")}
-
-
-def _record(
-    timed: Rounds, sample: Sample, tables: Mapping[str, RoutingTable], errors: Mapping[str, float], rounds: int
-) -> dict[str, Any]:
     control = timed.seconds(CONTROL)
     ratios = {name: (np.array(timed.seconds(name)) / control).tolist() for name in tables}
     ratios[answer.ROUTED] = ratios[answer.RANDOM] = np.mean([ratios[ROUTED], ratios[answer.RANDOM]], axis=0).tolist()
@@ -69,6 +61,8 @@ def _record(
         "control": ABOUT_CONTROL,
         "plain_seconds": statistics.median(timed.seconds(PLAIN)),
         "replay_differs": timed.replay_differs,
+        "dense_mse": errors[_DENSE_AGAIN],
+        "device": timed.hardware,
     }
 
 

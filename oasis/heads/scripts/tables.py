@@ -18,7 +18,7 @@ from oasis.heads.explorer import storage
 from oasis.heads.explorer.sampled_maps import add_images, image_of_frame
 from oasis.heads.explorer.storage import Recording
 from oasis.heads.probe import HeadTables
-from oasis.heads.profile.output_change import OUTPUT_CHANGE
+from oasis.heads.profile.summaries import OUTPUT_CHANGE
 from oasis.heads.table import with_common_grids
 from oasis.profiling.names import joined
 from oasis.profiling.scripts.jobs import Entry, Reports

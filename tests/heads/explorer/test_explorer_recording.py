@@ -14,13 +14,12 @@ from PIL import Image
 
 from oasis import heads
 from oasis.attention.map_format import Placement, choose_lattice
-from oasis.attention.maps import encode_head
+from oasis.attention.maps import encode_head, layer_maps
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.tokens import Tokens
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
 from oasis.heads.explorer import storage
-from oasis.heads.explorer.sampled_maps import record_layer
 from oasis.heads.explorer.thinning import thin_maps
 from oasis.heads.profile.recording import choose_clip
 from oasis.routing import FRAME
@@ -41,12 +40,12 @@ def test_noise_fits_into_the_size_of_a_head(sides: tuple[int, int, int]) -> None
 def test_a_thumbnail_is_centred_on_the_query() -> None:
     key = torch.eye(32)[None, None]
     query = key.view(2, 4, 4, 32).roll((1, -1), (0, 2)).view_as(key)  # one column to the right, in the other frame
-    tokens, recording = Tokens.of({"video": (2, 4, 4)}), storage.Recording("")
+    tokens = Tokens.of({"video": (2, 4, 4)})
     call = heads.AttentionCall(
         module="", layer=0, query=query, key=key, value=key, tokens=tokens, scale=30, compute=None
     )
-    record_layer(recording, call, [FRAME], Placement(), [])
-    thumbnail = np.frombuffer(base64.b64decode(recording.layers[0].thumbnails[0]), np.uint8).reshape(2, 7, 7)
+    maps = layer_maps(call, [FRAME], Placement(), detail=1.0)
+    thumbnail = np.frombuffer(base64.b64decode(maps.thumbnails[0]), np.uint8).reshape(2, 7, 7)
     assert (np.argwhere(thumbnail) - (0, 3, 3)).tolist() == [[1, 0, -3], [1, 0, 1]]
 
 
