@@ -32,6 +32,7 @@ from ..tensors import is_backward_pass, tensors_in
 from .fused.interception import intercepting_kernels
 from .hooks import PROCESSORS, CallPatcher, TurnLock, eager_mode, owner_of, uncompiled
 from .interception import AttentionMode, Refusal, active_listeners
+from .layer_checks import DETECTED, LayerChecks
 from .layouts import SLICES, UNKNOWN_HEADS, BatchedHeads, CallFields, by_head, heads_of, join_parts
 from .numbering import TIMES, LayerNumbers, StepCounter, layer_names
 from .omissions import NOT_NAMED, Omissions
@@ -42,10 +43,6 @@ from .wrappers import unwrap
 logger = logging.getLogger("oasis")
 NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")
 """Stored tables number the layers of these models by name, and not in the order in which VACE runs them."""
-DETECTED = (
-    "only scaled_dot_product_attention, a softmax between two matrix products and the kernels of known packages are "
-    "detected, not custom kernels"
-)
 
 
 @contextlib.contextmanager
@@ -219,7 +216,7 @@ class Watcher:
         """Log a summary, and warn of self-attention that was left out; UserError if there are too few layers."""
         if not self.forwards:
             raise UserError(f"nothing was recorded, because this {self.name} did not run inside the watch() block")
-        self._check_layer_count()
+        self._checks.check_layer_count()
         logger.info("%s", self)
         if self.min_layers and self.omissions.are_unexpected:
             warnings.warn(f"{self.name}: {self.omissions}", stacklevel=4)
@@ -301,57 +298,17 @@ class Watcher:
     def _check_forward(self, path: str) -> None:
         """Check a forward, or a part of one that a pipeline calls."""
         if path:
-            self._check_part(path)
+            self._checks.check_part(path)
             return
         if not self.calls:
             raise UserError(f"no attention was found in {self.name}; {self.omissions or DETECTED}")
-        self._check_named_layers()
-        self._check_layer_count()
+        self._checks.check_named_layers()
+        self._checks.check_layer_count()
 
-    def _check_part(self, path: str) -> None:
-        """Raise UserError if the tokens of the first submodule that a pipeline calls directly have no grid."""
-        if self.min_layers and self.declarations.tokens is None and self.without_grid and not self.numbering.numbers:
-            raise UserError(
-                f"this pipeline calls {path} directly instead of the forward of {self.name}; {self._remedy()}"
-            )
-
-    def _remedy(self, wanted: str | None = None) -> str:
-        """Return what is known of a module without a grid, by default the first, and what to do."""
-        problems = [
-            f"the {count} tokens of {module or self.name} have no position ({reason.partition(';')[0]}); "
-            for module, (count, reason) in self.without_grid.items()
-            if wanted in (None, module)
-        ]
-        return "".join(problems[:1]) + self.declarations.remedy(self.lengths)
-
-    def _check_named_layers(self) -> None:
-        """Raise UserError unless every module that was named as a layer attended once, or was skipped."""
-        miscounted = self.numbering.miscounted()
-        if not miscounted:
-            return
-        module, times = miscounted[0]
-        if module in self.without_grid:
-            raise UserError(self._remedy(module))
-        raise UserError(
-            f"{module} computed attention {times} times in one forward pass ({len(miscounted)} of "
-            f"{len(self.numbering.names or ())} layers are affected); each module in layers= must attend exactly once "
-            "to be measured or routed"
-        )
-
-    def _check_layer_count(self) -> None:
-        """Raise UserError if there are fewer layers than the observer has to see."""
-        if self.numbering.count >= self.min_layers:
-            return
-        if not self.lengths:
-            raise UserError(
-                f"{self.name} has 0 self-attention layers, but needs at least {self.min_layers}; "
-                f"{self.omissions or DETECTED}"
-            )
-        skipping = ". The first forward pass must not skip any layers" if self.numbering.numbers else ""
-        raise UserError(
-            f"{self.name} has {len(self.numbering.numbers)} layers with a known token grid, but needs at least "
-            f"{self.min_layers}; {self._remedy()}{skipping}"
-        )
+    @property
+    def _checks(self) -> LayerChecks:
+        found = self.numbering, self.declarations, self.omissions, self.lengths, self.without_grid
+        return LayerChecks(self.name, self.min_layers, *found)
 
     def declared_tokens(self) -> list[Tokens] | Tokens | str | None:
         """Return the layout that the user declared for the running module."""
@@ -520,7 +477,7 @@ class Watcher:
         path = self.running[0].path
         if self.blocks is None or path in self.blocks:
             if self.blocks is not None:
-                self._check_layer_count()
+                self._checks.check_layer_count()
             self._begin_forward(arguments)
             self.blocks = set()
         self.blocks.add(path)
