@@ -22,8 +22,9 @@ def one_line(error: BaseException, max_length: int | None = None) -> str:
 
 def suggest_word(word: str, choices: Iterable[str]) -> str:
     """Return " (did you mean ...?)" with the closest known word, or "" if none is close."""
-    matches = difflib.get_close_matches(word, choices, n=1)
-    return f" (did you mean {matches[0]}?)" if matches else ""
+    by_name = {choice.lstrip("-"): choice for choice in choices}  # their dashes would make all options similar
+    matches = difflib.get_close_matches(word.lstrip("-"), by_name, n=1)
+    return f" (did you mean {by_name[matches[0]]}?)" if matches else ""
 
 
 @contextlib.contextmanager

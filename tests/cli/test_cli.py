@@ -597,3 +597,9 @@ def test_a_table_that_memory_cannot_hold_is_refused_by_name_before_it_is_read(
     assert main(command.replace("BIG", "big.csv").split()) == 2
     output = capsys.readouterr().err
     assert output.startswith("error: big.csv: ") and "500 MB" in output and "400 MB" in output
+
+
+@pytest.mark.parametrize(("typed", "suggested"), [("--modle", ["--model"]), ("--clips", [])])
+def test_only_a_similar_option_is_suggested(typed, suggested, capsys):
+    assert main(["profile", typed, "2"]) == 2
+    assert re.findall(r"did you mean (\S+)\?", capsys.readouterr().err) == suggested
