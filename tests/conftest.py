@@ -21,12 +21,13 @@ import pytest
 from hypothesis import HealthCheck, settings
 from warm_python import LIBRARIES, OASIS, started_server
 
+from oasis.core.runs import allocator
+
 # Before torch is imported: processes that share the cores (`-n 2`) wait for one another's threads otherwise.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
-# Processes that tests start reuse large blocks of memory, in huge pages. Mapping each anew costs page faults.
-# A larger `tcache_count` would pin the gaps between tensors: DOVER then needs 9 GB instead of 2.
-MALLOC = {"hugetlb": 1, "mmap_threshold": 2**30, "trim_threshold": 2**30, "top_pad": 2**26}
-os.environ.setdefault("GLIBC_TUNABLES", ":".join(f"glibc.malloc.{name}={value}" for name, value in MALLOC.items()))
+# All processes get the allocator that the benchmark gives its own. Mapping each large block anew costs page faults.
+ALLOCATOR = allocator.variables_for_programs() | {"THP_MEM_ALLOC_ENABLE": "1"}
+os.environ.update(ALLOCATOR)
 # Ray lowers the priority of its workers, which then hardly run while other tests keep all cores busy.
 os.environ.setdefault("RAY_worker_niceness", "0")
 # It also starts idle workers in advance, and each takes seconds to import.
@@ -254,7 +255,8 @@ def warm_ray_workers(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def default_allocator(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let new processes return freed memory as they do for users, so that their resident size can be measured."""
-    monkeypatch.delenv("GLIBC_TUNABLES")
+    for name in ALLOCATOR:
+        monkeypatch.delenv(name)
 
 
 @pytest.fixture

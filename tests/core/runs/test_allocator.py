@@ -18,6 +18,7 @@ print(changed, resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before < 40)
 
 @pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+@pytest.mark.usefixtures("default_allocator")
 @pytest.mark.parametrize(("tunables", "is_reused"), [("", True), ("glibc.malloc.mmap_threshold=4096", False)])
 def test_freed_memory_is_reused_unless_the_user_configures_the_allocator(tunables, is_reused):
     environment = os.environ | {"GLIBC_TUNABLES": tunables}

@@ -136,6 +136,7 @@ def test_observing_changes_nothing_and_releasing_a_holder_frees_its_row(seed, va
 
 @pytest.mark.exhaustive
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.usefixtures("default_allocator")
 def test_the_growth_of_the_host_for_each_frame_is_that_of_the_resident_memory(monkeypatch):
     monkeypatch.setenv("GLIBC_TUNABLES", "glibc.malloc.mmap_threshold=131072")  # freed frames leave no holes
     Path("script.py").write_text(ON_THE_HOST)
