@@ -190,10 +190,11 @@ def find_datasets(
 
 
 def _folders_of(copy: DatasetCopy) -> list[Path]:
-    """Return the folders that belong to a copy. A layout such as VideoLQ/{clip} starts above them."""
+    """Return the folders that belong to a copy. Layouts such as VideoLQ/{clip} and GT/Vid4/{clip} start above them."""
     paths = [path for version in (copy.gt, *copy.inputs.values()) for path in version.values()]
     tops = {parent for path in paths for parent in path.parents if parent.parent == copy.folder != parent}
-    is_named = tops and all(plain_name(copy.card.name) in plain_name(top.name) for top in tops)
+    below = (path.parent.relative_to(copy.folder) for path in paths if not tops.isdisjoint(path.parents))
+    is_named = tops and all(plain_name(copy.card.name) in plain_name(str(folders)) for folders in below)
     return sorted(tops) if is_named else [copy.folder]
 
 
