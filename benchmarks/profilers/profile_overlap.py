@@ -3,7 +3,7 @@
 The wait is as long as the work on files takes on one core: decoding, or reading and writing. That is timed in each
 round. A GPU works behind the thread that launches its kernels, so the metrics' waits are queued. A network's wait
 blocks, and the arithmetic on its output is looked up. Each ratio has a second row with a stricter wait. py-spy samples
-the GIL, if it is on the PATH. The last row has the real PSNR, and compares two lengths on one core.
+the GIL, if it is on the PATH. The last row has the real PSNR, and compares clips of two lengths.
 
 Arguments:
     clip PATH          a video or a folder of frames, which are resized
@@ -22,11 +22,9 @@ import shutil
 import signal
 import subprocess
 import tempfile
-import threading
 import time
 from collections import deque, namedtuple
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial, reduce
 from pathlib import Path
 from typing import Any
@@ -168,31 +166,18 @@ def scoring(gt: Path, outputs: list[Path], pairs: int) -> Iterator[tuple[str, fl
     yield "scoring: ms under the GIL per pair", 1000 * gil_seconds(queued, gt.parents[1] / "samples") / pairs
 
 
-def further_pair(short: Path, long: Path, names: list[str], frames: int) -> float:
-    """Return the CPU time that `oasis bench` needs for the further `frames` of longer clips, divided by their decoding.
+def further_pair(short: Path, long: Path, names: list[str], rounds: int) -> float:
+    """Return the CPU time that `oasis bench` needs more for the longer clips, divided by that of their decoding."""
 
-    A thread decodes beside each run, on the same core, so that changes in the machine's speed cancel.
-    """
+    def bench(root: Path, out: Path) -> None:
+        methods = {name: root / name for name in names}
+        oasis.bench(methods, data=root / "gt", metrics="psnr", device="cpu", out=out)
+
     clips = [next((short / name).iterdir()) for name in ("gt", *names)]
-    cores = os.sched_getaffinity(0)
-
-    def decode_until(ended: threading.Event) -> tuple[int, float]:
-        steps = (step for _ in itertools.count() for step in zip(*map(frame_arrays, clips), strict=True))
-        return sum(1 for _ in itertools.takewhile(lambda _: not ended.is_set(), steps)), time.thread_time()
-
-    def in_decoded_frames(root: Path) -> float:
-        methods, ended = {name: root / name for name in names}, threading.Event()
-        os.sched_setaffinity(0, [min(cores)])
-        beside = ThreadPoolExecutor(1).submit(decode_until, ended)
-        try:
-            run = timed(lambda out: oasis.bench(methods, data=root / "gt", metrics="psnr", device="cpu", out=out))
-        finally:
-            ended.set()
-            os.sched_setaffinity(0, cores)
-        decoded, seconds = beside.result()
-        return decoded * (run.cpu - seconds) / seconds
-
-    return (in_decoded_frames(long) - in_decoded_frames(short)) / frames
+    calls = partial(bench, short), partial(bench, long), partial(read, clips)
+    # The least times, because a difference magnifies the noise of a shared machine.
+    of_short, of_long, decoding = np.min([[timed(call).cpu for call in calls] for _ in range(rounds)], axis=0)
+    return (of_long - of_short) / (2 * decoding)
 
 
 def inference(lq: Path, gt: Path) -> Iterator[tuple[str, float]]:
@@ -236,9 +221,8 @@ def profile_overlap(
         for _ in range(rounds):
             rows += scoring(root / "gt" / file, [root / name / file for name in sizes], methods * len(images))
             rows += inference(root / "lq" / file, root / "gt" / file)
-        for _ in range(rounds):
-            ratio = further_pair(root, thrice, list(sizes), 2 * len(images))
-            rows.append(("oasis bench: CPU time of a further pair with PSNR / decoding", ratio))
+        ratio = further_pair(root, thrice, list(sizes), rounds)
+        rows.append(("oasis bench: CPU time of a further pair with PSNR / decoding", ratio))
     table = pd.DataFrame(rows, columns=["quantity", "value"]).groupby("quantity", sort=False, as_index=False).median()
     print(table.to_string(index=False, float_format="%.2f"))
     case = {"height": height, "frames": len(images), "methods": methods, "format": "mp4" if mp4 else "png"}
