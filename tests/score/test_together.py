@@ -137,7 +137,7 @@ def test_a_value_from_the_device_that_is_not_a_number_withholds_the_mean():
 
 @pytest.mark.usefixtures("cached_bytes")
 @pytest.mark.parametrize("error", [KeyboardInterrupt, MemoryError])
-@pytest.mark.parametrize("where", ["oasis.score.metrics.pixel.weighted_sum", "oasis.data.video.stills.decode_image"])
+@pytest.mark.parametrize("where", ["oasis.score.metrics.pixel.row_strips", "oasis.data.video.stills.decode_image"])
 def test_an_interruption_in_any_thread_reaches_the_caller_and_ends_all_threads(gt, tmp_path, monkeypatch, error, where):
     jobs = jobs_of(tmp_path, {"first": gt ^ 1, "second": gt ^ 2}, "psnr")
     calls, function, threads = itertools.count(), pkgutil.resolve_name(where), set(threading.enumerate())
