@@ -142,6 +142,21 @@ def test_the_largest_error_of_a_large_frame_does_not_overflow() -> None:
     assert value("psnr@rgb", 255 - black, black) == 0
 
 
+@pytest.mark.parametrize("size", [(1, 1), (33, 31), (150, 1283)])
+def test_the_squared_error_of_8_bits_is_exact_however_large(size) -> None:
+    gt = np.random.default_rng(0).integers(0, 4, (*size, 3), np.uint8)
+    errors = 255 - 2 * gt.astype(int)
+    expected = -10 * math.log10(np.square(errors).sum() / errors.size / 255**2)
+    assert value("psnr@rgb", 255 - gt, gt) == pytest.approx(expected, abs=1e-13)
+
+
+def test_errors_that_almost_cancel_in_luma_keep_their_digits() -> None:
+    gt = np.full((40, 40, 3), 100, np.uint8)
+    errors = np.array([53, -27, 0])
+    expected = -20 * math.log10(abs(errors @ BT601) / 255**2)
+    assert value("psnr@y", (gt + errors).astype(np.uint8), gt) == pytest.approx(expected, abs=1e-7)
+
+
 def test_a_clip_scores_the_mean_of_its_frames() -> None:
     actual, gt = pair(1, 64, 80, frames=7)
     for name, result in measured(NAMES, actual, gt).items():
