@@ -31,7 +31,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
-__version__ = "0.8.0"
+__version__ = "0.8.1.dev0"
 _MODULES_OF_FUNCTIONS = {
     "ModelSpec": "oasis.networks.spec",
     "ScriptSpec": "oasis.benchmark.methods.script_spec",

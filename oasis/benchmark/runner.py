@@ -25,6 +25,7 @@ from oasis.benchmark.steps.scoring import Scorer
 from oasis.benchmark.steps.setup import Setup
 from oasis.core.runs import dist
 from oasis.core.runs.executor import Executor, local_resources
+from oasis.core.runs.precision import without_autocast
 from oasis.errors import UserError
 
 
@@ -71,6 +72,7 @@ class Bench:
         resources = local_resources(setup.workers, setup.request.chosen_device)
         try:
             with (
+                without_autocast(),  # no key of a stored result has it, and workers would not inherit it
                 using_folders(setup.out, setup.work),
                 setup.store.opened(),
                 step("planning the jobs"),

@@ -23,7 +23,7 @@ def disable_tf32() -> None:
 
 @contextlib.contextmanager
 def exact_float32() -> Iterator[None]:
-    """Turn TF32 off in a block or a decorated function, and restore the caller's settings afterwards."""
+    """Turn TF32 and autocast off in a block or a decorated function, and restore the caller's settings afterwards."""
     precisions = [operator.fp32_precision for operator in _operators()]
     cudnn_allows_tf32, matmul_precision = True, "highest"  # torch's defaults
     with contextlib.suppress(RuntimeError):  # unreadable after the caller has used `fp32_precision`
@@ -32,12 +32,20 @@ def exact_float32() -> Iterator[None]:
         matmul_precision = torch.get_float32_matmul_precision()
     disable_tf32()
     try:
-        yield
+        with without_autocast():
+            yield
     finally:
         torch.backends.cudnn.allow_tf32 = cudnn_allows_tf32
         torch.set_float32_matmul_precision(matmul_precision)
         for operator, precision in zip(_operators(), precisions, strict=True):
             operator.fp32_precision = precision
+
+
+@contextlib.contextmanager
+def without_autocast() -> Iterator[None]:
+    """Turn the caller's autocast off in a block or a decorated function. It is often on in a validation loop."""
+    with torch.autocast("cpu", enabled=False), torch.autocast("cuda", enabled=False):
+        yield
 
 
 def _operators() -> list[Any]:

@@ -1,14 +1,17 @@
 import contextlib
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 import torch
 import torch.nn.functional as F
+from PIL import Image
 
 import oasis
 from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.timing.rounds import measure
+from oasis.data import builtin
 from oasis.profiling.tf32 import tf32_operators
 from oasis.score.metrics.meter import exact_inference
 
@@ -48,6 +51,37 @@ def test_tf32_is_off_inside_and_restored_after(policy: Callable[[], Any], apply:
         assert settings() == ["ieee"] * 4 + [False, "highest"]
         raise KeyError
     assert settings() == before
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_autocast_around_evaluate_changes_no_score() -> None:
+    def brightness(output: torch.Tensor, gt: torch.Tensor) -> torch.Tensor:
+        return F.conv2d(output, torch.ones(1, 3, 1, 1)).float().mean()
+
+    gt = torch.from_numpy(builtin.render_clip("chelsea-zoom", frames=2, height=64, width=64, degraded=False).hr)
+    metrics = ["psnr", "ssim", brightness]
+    expected = oasis.evaluate(gt | 7, gt, metrics)["mean"]
+    with torch.autocast("cpu"):
+        assert list(oasis.evaluate(gt | 7, gt, metrics)["mean"]) == list(expected)
+        assert torch.is_autocast_enabled("cpu")
+
+
+@pytest.mark.slow
+def test_autocast_around_bench_reaches_neither_the_outputs_nor_the_times(tmp_path: Path) -> None:
+    dtypes = set()
+
+    class Network(torch.nn.Conv2d):
+        def forward(self, frames: torch.Tensor) -> torch.Tensor:
+            features = super().forward(frames)
+            dtypes.add(features.dtype)
+            return F.interpolate(frames + 0.001 * features, scale_factor=4)
+
+    (tmp_path / "gt/clip").mkdir(parents=True)
+    for number, frame in enumerate(builtin.render_clip("chelsea-zoom", frames=2, height=64, width=64).hr):
+        Image.fromarray(frame).save(tmp_path / f"gt/clip/{number}.png")
+    with torch.autocast("cpu"):
+        oasis.bench({"own": Network(3, 3, 1)}, data=tmp_path / "gt", metrics="psnr", device="cpu", out=tmp_path / "out")
+    assert dtypes == {torch.float32}
 
 
 def test_a_method_is_timed_under_the_setting_that_it_finds_and_a_comparison_without_tf32() -> None:
