@@ -31,8 +31,6 @@ SCALE_WEIGHTS = (0.0448, 0.2856, 0.3001, 0.2363, 0.1333)
 Images = Shaped[Tensor, "n h w *c"]
 Reference = Shaped[Tensor, "1 h w *c"]
 _BLOCK = 16  # filtered rows per matrix product, which is faster than a convolution
-_EXACT_TERMS = 256  # so many products of 8-bit errors add up to less than 2**24, so float32 holds their sum
-_SIDE_BY_SIDE = 4  # pixels in a row of a matrix, because a product with three columns is slow
 
 
 class PixelMeter(Framewise):
@@ -93,29 +91,20 @@ def psnr(
 
     `eps` is added to the squared error of values in [0, 1]; without it equal images are infinitely good.
     """
-    strips = row_strips(outputs.shape[1], outputs.shape[2], outputs.device)
-    products = torch.stack([_products_of_errors(outputs[:, rows], reference[:, rows]) for rows in strips]).sum(dim=0)
-    if weights is None:
-        mse = products.diagonal(dim1=1, dim2=2).sum(dim=1) / reference.numel()
-    else:  # luma is linear
-        mse = (products * _outer_product(tuple(weights), outputs.device)).sum(dim=(1, 2)) / (reference.numel() // 3)
-    return -10 * torch.log10(mse.relu() / 255**2 + eps)
-
-
-def _products_of_errors(outputs: Images, reference: Reference) -> Float64[Tensor, "n 3 3"]:
-    """Return the sums over all pixels of one channel's error times another's. For 8 bits they are exact."""
-    dtype = torch.float32 if outputs.dtype == reference.dtype == torch.uint8 else torch.float64
-    errors = outputs.to(dtype, copy=True).sub_(reference.to(dtype)).flatten(1)
-    if missing := -errors.shape[1] % (_EXACT_TERMS * _SIDE_BY_SIDE * 3):
-        errors = functional.pad(errors, (0, missing))
-    blocks = errors.view(len(errors), -1, _EXACT_TERMS, _SIDE_BY_SIDE * 3)
-    products = (blocks.mT @ blocks).sum(dim=1, dtype=torch.float64)
-    return products.view(-1, _SIDE_BY_SIDE, 3, _SIDE_BY_SIDE, 3).diagonal(dim1=1, dim2=3).sum(dim=-1)
+    sums = []
+    for rows in row_strips(outputs.shape[1], outputs.shape[2], outputs.device):
+        signed = torch.int16 if outputs.dtype == reference.dtype == torch.uint8 else torch.float64
+        difference = (outputs[:, rows].to(signed) - reference[:, rows].to(signed)).double()
+        if weights is not None:  # luma is linear, and its differences can be tiny
+            difference = difference @ _on_device(tuple(weights), outputs.device)
+        sums.append(difference.square_().flatten(1).sum(dim=1))
+    count = reference.numel() // (1 if weights is None else 3)
+    return -10 * torch.log10(torch.stack(sums).sum(dim=0) / (count * 255**2) + eps)
 
 
 @functools.cache
-def _outer_product(weights: tuple[float, ...], device: torch.device) -> Float64[Tensor, "3 3"]:
-    return torch.from_numpy(np.outer(weights, weights)).to(device)
+def _on_device(weights: tuple[float, ...], device: torch.device) -> Float64[Tensor, "3"]:
+    return torch.tensor(weights, dtype=torch.float64, device=device)
 
 
 def ssim(outputs: Images, reference: Reference, **options: Any) -> Float64[Tensor, "n"]:
