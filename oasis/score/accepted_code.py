@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "9c6518508dd0"
+ACCEPTED_CODE = "2db885884b68"

@@ -17,8 +17,8 @@ from oasis.data import builtin, opencv
 from oasis.data.clips import HashingFrames
 from oasis.data.video.source import Info, clip_info, frame_arrays, has_high_bit_depth
 from oasis.data.video.upright import Pixels
-from oasis.score.align.lag import Sketch, SketchingFrames
 from oasis.score.align.policy import MATRICES, ClipSize
+from oasis.score.align.sketches import Sketch, SketchingFrames
 
 CACHED_BYTES = 100_000_000
 """Bytes at the beginning of a clip that stay in memory: enough for 36 frames of 1280x720."""

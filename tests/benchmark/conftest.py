@@ -4,7 +4,7 @@ import pytest
 from bench_methods import use_cost_size
 
 from oasis.score.align.inspection import Inspection
-from oasis.score.align.lag import Sketch
+from oasis.score.align.sketches import Sketch
 
 
 @pytest.fixture(scope="module")

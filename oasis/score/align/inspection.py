@@ -13,9 +13,10 @@ from numpy import ndarray
 
 from oasis.score.align import colour, lag
 from oasis.score.align.colour import ColourFit
-from oasis.score.align.lag import Lag, Run, Sketch, sample_frames
+from oasis.score.align.lag import Lag, Run
 from oasis.score.align.policy import ClipSize
 from oasis.score.align.registration import Placement, register, track_placement
+from oasis.score.align.sketches import Sketch, sample_frames
 
 FrameReader = Callable[[], Iterator[UInt8[ndarray, "h w 3"]]]
 """Every call decodes the clip from its first frame on."""

@@ -1,10 +1,11 @@
-"""Thumbnails and sample frames for the alignment check, and the temporal offset between two clips."""
+"""Find the temporal offset between two clips from their thumbnails."""
 
 import collections
 import itertools
-from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass, replace
-from functools import partial
+import math
+import sys
+from collections.abc import Callable, Iterator
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 import numpy as np
@@ -12,153 +13,16 @@ from jaxtyping import Float, Float32, Int, UInt8
 from numpy import ndarray
 from scipy.ndimage import gaussian_filter
 
-from oasis.data.video import pixels
-from oasis.errors import UserError
-from oasis.score.align.policy import ClipSize
 from oasis.score.align.registration import Placement
+from oasis.score.align.sketches import Sketch
 
-_THUMBNAIL_COLUMNS = 64
-_COLOUR_CELLS = 4  # along each side of a thumbnail's cell
-_SAMPLED_FRAMES = 8
 _BLOCK_FRAMES = 128  # thumbnails that are smoothed at a time, which bounds the temporary arrays
+_CACHED_BLOCKS = 4
 _MAX_LAG = 8  # largest lag that is tried, in frames; larger if the reference is longer
 _ERROR_RATIO = 1.2
 _ROUNDING_ERROR = 0.2  # MSE caused by rounding two thumbnails
 _MIN_COMMON_CELLS = 256  # minimum overlap of the two clips
 _BLUR_SIGMA = 1.5  # in cells of the clip with the larger cells
-
-
-@dataclass(frozen=True, kw_only=True)
-class SampledFrame:
-    """A frame's luma on the comparison grid, and its colour thumbnail."""
-
-    luma: UInt8[ndarray, "h w"]
-    colour: UInt8[ndarray, "v u 3"]
-
-
-@dataclass(frozen=True, kw_only=True)
-class Sketch:
-    """A compact summary of a clip for alignment, on a comparison grid of `size`.
-
-    `thumbnails`: means of the green channel over cells of `pitch` (columns, rows) pixels of that grid, from the top
-    left corner on. `samples`: 8 to 16 evenly spaced frames (all of a shorter clip) by number. Their colours are means
-    over smaller cells, of `colour_pitch`.
-    """
-
-    size: ClipSize
-    thumbnails: UInt8[ndarray, "t v u"]
-    pitch: tuple[float, float]
-    colour_pitch: tuple[float, float]
-    samples: dict[int, SampledFrame]
-
-    def resized(self, target: ClipSize) -> "Sketch":
-        """Return the sketch of the clip with its frames resized as a whole."""
-        size = replace(target, frames=self.size.frames)
-        pitch, colour_pitch = (
-            (x * size.width / self.size.width, y * size.height / self.size.height)
-            for x, y in (self.pitch, self.colour_pitch)
-        )
-        samples = {
-            number: replace(frame, luma=pixels.resize_like_opencv(frame.luma, size.height, size.width))
-            for number, frame in self.samples.items()
-        }
-        return replace(self, size=size, pitch=pitch, colour_pitch=colour_pitch, samples=samples)
-
-    def with_one_sample(self) -> "Sketch":
-        """Return the sketch with only its middle sample, which takes a fraction of the time to register."""
-        number = sorted(self.samples)[len(self.samples) // 2]
-        return replace(self, samples={number: self.samples[number]})
-
-
-class SketchingFrames:
-    """Iterates over the frames of a clip while building its `Sketch`.
-
-    The comparison grid is the frame size times `scale`, or `native` (width, height). Frames are resampled to it with
-    OpenCV's bicubic filter.
-    """
-
-    def __init__(
-        self, frames: Iterable[UInt8[ndarray, "h w 3"]], *, scale: int = 1, native: tuple[int, int] | None = None
-    ) -> None:
-        self._frames, self._scale, self._native = iter(frames), scale, native
-        self._thumbnails: list[UInt8[ndarray, "v u"]] = []
-        self._samples: dict[int, SampledFrame] = {}
-        self._stride = 1
-        self._sides = (0, 0)
-
-    def __iter__(self) -> Iterator[UInt8[ndarray, "h w 3"]]:
-        """Yield the frames."""
-        for frame in self._frames:
-            number = len(self._thumbnails)
-            self._sides = frame.shape[0], frame.shape[1]
-            rounded = pixels.round_to_8_bits(frame)
-            # Green carries most of the luma, and needs no copy if frames are stored in planes.
-            self._thumbnails.append(_thumbnail(rounded[..., 1], _shrink_factor(*self._sides)))
-            if number % self._stride == 0:
-                self._samples[number] = _sampled_frame(rounded, *self.grid())
-                if len(self._samples) > 2 * _SAMPLED_FRAMES:
-                    self._stride *= 2
-                    self._samples = {
-                        number: sample for number, sample in self._samples.items() if number % self._stride == 0
-                    }
-            yield frame
-
-    def sketch(self) -> Sketch:
-        """Consume the remaining frames and return the sketch. Raises UserError if the clip is empty."""
-        collections.deque(self, maxlen=0)
-        return self.sketch_so_far()
-
-    def sketch_so_far(self) -> Sketch:
-        """Return the sketch of the frames that were yielded. Raises UserError if there are none."""
-        if not self._thumbnails:
-            raise UserError("a clip without frames cannot be aligned")
-        width, height = self.grid()
-        rows, columns = self._sides
-        factor = _shrink_factor(rows, columns)
-        colour_factor = _colour_factor(rows, columns)
-        return Sketch(
-            size=ClipSize(frames=len(self._thumbnails), height=height, width=width),
-            thumbnails=np.stack(self._thumbnails),
-            pitch=(factor * width / columns, factor * height / rows),
-            colour_pitch=(colour_factor * width / columns, colour_factor * height / rows),
-            samples=dict(self._samples),
-        )
-
-    def grid(self) -> tuple[int, int]:
-        """Return the width and height of the comparison grid, once a frame was yielded."""
-        return self._native or (self._sides[1] * self._scale, self._sides[0] * self._scale)
-
-
-def sample_frames(
-    frames: Iterable[UInt8[ndarray, "h w 3"]], numbers: Collection[int], size: ClipSize
-) -> dict[int, SampledFrame]:
-    """Return the frames with these numbers as `sketch` keeps them, on a grid of `size`."""
-    numbered = enumerate(map(pixels.round_to_8_bits, itertools.islice(frames, max(numbers, default=-1) + 1)))
-    return {number: _sampled_frame(frame, size.width, size.height) for number, frame in numbered if number in numbers}
-
-
-def _sampled_frame(frame: UInt8[ndarray, "h w 3"], width: int, height: int) -> SampledFrame:
-    luma = pixels.rgb_to_grey(frame)
-    if luma.shape != (height, width):
-        luma = pixels.resize_like_opencv(luma, height, width)
-    return SampledFrame(luma=luma, colour=_thumbnail(frame, _colour_factor(*frame.shape[:2])))
-
-
-def _thumbnail(frame: UInt8[ndarray, "h w *c"], factor: int) -> UInt8[ndarray, "v u *c"]:
-    rows, columns = frame.shape[0] // factor, frame.shape[1] // factor
-    cells = frame[: rows * factor, : columns * factor].reshape(rows, factor, -1)
-    lines = cells.sum(axis=1, dtype=np.min_scalar_type(255 * factor)).astype(np.float32)  # twice as fast as in floats
-    by_channel = np.tile(np.eye(frame[0, 0].size, dtype=np.float32), (factor, 1))  # a sum over a short axis is slow
-    means = lines.reshape(-1, len(by_channel)) @ by_channel / factor**2
-    return np.rint(means).astype(np.uint8).reshape(rows, columns, *frame.shape[2:])
-
-
-def _shrink_factor(rows: int, columns: int) -> int:
-    return max(1, min(rows, columns // _THUMBNAIL_COLUMNS))
-
-
-def _colour_factor(rows: int, columns: int) -> int:
-    return max(1, _shrink_factor(rows, columns) // _COLOUR_CELLS)
 
 
 class Lag(NamedTuple):
@@ -179,9 +43,10 @@ def find_lag(output: Sketch, reference: Sketch, placement: Placement) -> Lag | N
     best lag is certain if its error is 1.2 times smaller than every other. The result is 0 unless another lag beats 0
     by that factor. Only lags with an overlap of at least half of the shorter clip are tried.
     """
-    curve = _errors_by_lag(output, reference, placement)
-    if not curve:
+    cells = _common_cells(output, reference, placement)
+    if cells is None:
         return None
+    curve = _errors_by_lag(*cells, range(-_MAX_LAG, max(0, len(cells[1]) - len(cells[0])) + _MAX_LAG + 1))
     best, *others = sorted(curve, key=lambda lag: (curve[lag], abs(lag)))
     bound = _ERROR_RATIO * (curve[best] + _ROUNDING_ERROR)
     if curve.get(0, np.inf) + _ROUNDING_ERROR < bound:
@@ -196,10 +61,10 @@ def find_rate(output: Sketch, reference: Sketch, placement: Placement) -> float 
     if max(rate, 1 / rate) < _ERROR_RATIO or (cells := _common_cells(output, reference, placement)) is None:
         return None
     shorter, longer = sorted(cells, key=len)
-    stretched = longer[-(-np.arange(len(shorter)) * len(longer) // len(shorter))]
-    starts = range(len(longer) - len(shorter) + 1)
-    least = min(np.mean(_squares_at_lag(shorter, longer, start)[1]) for start in starts)
-    return rate if _ERROR_RATIO * (np.mean((stretched - shorter) ** 2) + _ROUNDING_ERROR) < least else None
+    stretched = longer.of_frames(-(-np.arange(len(shorter)) * len(longer) // len(shorter)))
+    error = _errors_by_lag(shorter, stretched, range(1))[0]
+    least = min(_errors_by_lag(shorter, longer, range(len(longer) - len(shorter) + 1)).values())
+    return rate if _ERROR_RATIO * (error + _ROUNDING_ERROR) < least else None
 
 
 class Run(NamedTuple):
@@ -227,16 +92,15 @@ def find_runs(output: Sketch, reference: Sketch, placement: Placement, *, degrad
     if cells is None:
         return Runs([], np.inf)
     first, second = map(len, cells)
-    lags = np.arange(min(0, second - first) - _MAX_LAG, max(0, second - first) + _MAX_LAG + 1)
+    lags = range(min(0, second - first) - _MAX_LAG, max(0, second - first) + _MAX_LAG + 1)
     errors = np.full((first, len(lags)), np.inf)
-    for column, lag in enumerate(lags.tolist()):
-        frames, squares = _squares_at_lag(*cells, lag)
-        errors[frames, column] = np.mean(squares, axis=1) + _ROUNDING_ERROR
+    for frames, lag, of_frames in _errors_of_frames(*cells, lags):
+        errors[frames, lags.index(lag)] = of_frames + _ROUNDING_ERROR
     min_errors = errors.min(axis=1)
     if not np.isfinite(min_errors).all():
         return Runs([], np.inf)
     path = _cheapest_path(errors / np.maximum(min_errors, np.median(min_errors))[:, None], _JUMP_COST[degraded])
-    return Runs(_runs_along(path, lags, errors), float(errors[np.arange(first), path].mean()))
+    return Runs(_runs_along(path, np.array(lags), errors), float(errors[np.arange(first), path].mean()))
 
 
 def _runs_along(path: Int[ndarray, "t"], lags: Int[ndarray, "lags"], errors: Float[ndarray, "t lags"]) -> list[Run]:
@@ -281,28 +145,53 @@ def _cheapest_path(costs: Float[ndarray, "t lags"], change: float) -> Int[ndarra
     return np.array(path[::-1])
 
 
-def _errors_by_lag(output: Sketch, reference: Sketch, placement: Placement) -> dict[int, float]:
-    cells = _common_cells(output, reference, placement)
-    if cells is None:
-        return {}
-    first, second = map(len, cells)
-    lags = range(-_MAX_LAG, max(0, second - first) + _MAX_LAG + 1)
-    squares = ((lag, _squares_at_lag(*cells, lag)[1]) for lag in lags)  # one at a time: each is as large as the clip's
-    return {lag: float(np.mean(values)) for lag, values in squares if 2 * len(values) >= min(first, second)}
+class _Cells:
+    """Some cells of a clip's thumbnails. They are computed in blocks of frames, which bounds the memory."""
+
+    def __init__(self, thumbnails: UInt8[ndarray, "t v u"], convert: Callable[[ndarray], ndarray]) -> None:
+        self._thumbnails, self._convert = thumbnails, convert
+        self._block = lru_cache(_CACHED_BLOCKS)(lambda start: convert(thumbnails[start : start + _BLOCK_FRAMES]))
+        self.gain = 1.0
+
+    def __len__(self) -> int:
+        return len(self._thumbnails)
+
+    def blocks(self, start: int = 0, stop: int = sys.maxsize) -> Iterator[tuple[int, Float32[ndarray, "n cells"]]]:
+        """Yield the blocks that have some of these frames, each after the number of its first frame."""
+        for first in range(max(0, start - start % _BLOCK_FRAMES), min(stop, len(self)), _BLOCK_FRAMES):
+            yield first, self.gain * self._block(first)
+
+    def contrast(self) -> float:
+        """Return the root mean square of all cells."""
+        return math.sqrt(sum(np.square(block).mean(dtype=float) * len(block) for _, block in self.blocks()) / len(self))
+
+    def of_frames(self, numbers: Int[ndarray, "n"]) -> "_Cells":
+        """Return the cells of some frames."""
+        return _Cells(self._thumbnails[numbers], lambda block: self.gain * self._convert(block))
 
 
-def _squares_at_lag(
-    output: Float32[ndarray, "t cells"], reference: Float32[ndarray, "s cells"], lag: int
-) -> tuple[slice, Float32[ndarray, "n cells"]]:
-    """Return the output frames that have a counterpart at this lag, and their squared differences."""
-    start = max(0, -lag)
-    stop = max(start, min(len(output), len(reference) - lag))
-    return slice(start, stop), (output[start:stop] - reference[start + lag : stop + lag]) ** 2
+def _errors_by_lag(output: _Cells, reference: _Cells, lags: range) -> dict[int, float]:
+    """Return the mean squared difference at each lag that covers at least half of the shorter clip."""
+    sums, counts = collections.defaultdict[int, float](float), collections.Counter[int]()
+    for _, lag, errors in _errors_of_frames(output, reference, lags):
+        sums[lag] += float(errors.sum(dtype=float))
+        counts[lag] += len(errors)
+    return {lag: sums[lag] / counts[lag] for lag in lags if 2 * counts[lag] >= min(len(output), len(reference))}
 
 
-def _common_cells(
-    output: Sketch, reference: Sketch, placement: Placement
-) -> tuple[Float32[ndarray, "t cells"], Float32[ndarray, "s cells"]] | None:
+def _errors_of_frames(output: _Cells, reference: _Cells, lags: range) -> Iterator[tuple[slice, int, ndarray]]:
+    """Yield runs of output frames with a lag at which they have counterparts, and their mean squared differences."""
+    for first, block in output.blocks():
+        end = first + len(block)
+        for other_first, other in reference.blocks(first + lags[0], end + lags[-1]):
+            other_end = other_first + len(other)
+            for lag in range(max(lags.start, other_first - end + 1), min(lags.stop, other_end - first)):
+                start, stop = max(first, other_first - lag), min(end, other_end - lag)
+                differences = block[start - first : stop - first] - other[start + lag - other_first :][: stop - start]
+                yield slice(start, stop), lag, np.square(differences).mean(axis=1)
+
+
+def _common_cells(output: Sketch, reference: Sketch, placement: Placement) -> tuple[_Cells, _Cells] | None:
     """Return the overlapping cells of both clips, normalised in mean and contrast, or None if there are too few."""
     # Cells of different sizes average differently; smoothing both to the same scale removes most of that difference.
     blur = [_BLUR_SIGMA * max(sides) for sides in zip(output.pitch, reference.pitch, strict=True)]
@@ -313,21 +202,20 @@ def _common_cells(
     common[:, :left] = common[:, common.shape[1] - left :] = False
     if np.count_nonzero(common) < _MIN_COMMON_CELLS:
         return None
-    output_cells, reference_cells = (
-        np.concatenate([block[:, common] - block[:, common].mean(axis=1, keepdims=True) for block in blocks])
-        for blocks in (_smooth_blocks(output, blur), map(resample, _smooth_blocks(reference, blur)))
-    )
-    contrast = float(np.std(output_cells))
-    if contrast:
-        output_cells *= float(np.std(reference_cells)) / contrast
+
+    def centred(block: Float32[ndarray, "t v u"]) -> Float32[ndarray, "t cells"]:
+        return block[:, common] - block[:, common].mean(axis=1, keepdims=True)
+
+    output_cells = _Cells(output.thumbnails, lambda block: centred(_smoothed(block, output, blur)))
+    reference_cells = _Cells(reference.thumbnails, lambda block: centred(resample(_smoothed(block, reference, blur))))
+    if contrast := output_cells.contrast():
+        output_cells.gain = reference_cells.contrast() / contrast
     return output_cells, reference_cells
 
 
-def _smooth_blocks(clip: Sketch, blur: list[float]) -> Iterator[Float32[ndarray, "t v u"]]:
+def _smoothed(block: UInt8[ndarray, "t v u"], clip: Sketch, blur: list[float]) -> Float32[ndarray, "t v u"]:
     x, y = (sigma / side for sigma, side in zip(blur, clip.pitch, strict=True))
-    for start in range(0, len(clip.thumbnails), _BLOCK_FRAMES):
-        block = clip.thumbnails[start : start + _BLOCK_FRAMES]
-        yield gaussian_filter(block, (0, y, x), output=np.float32, mode="mirror")
+    return gaussian_filter(block, (0, y, x), output=np.float32, mode="mirror")
 
 
 def resample_to_output(

@@ -13,8 +13,8 @@ from oasis import networks
 from oasis.data import builtin
 from oasis.data.video.source import frame_arrays
 from oasis.score.align import check, inspection
-from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import NONE, parse_policy
+from oasis.score.align.sketches import SketchingFrames
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 

@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 
 from oasis.data import builtin
 from oasis.score.align import lag
-from oasis.score.align.lag import SketchingFrames, find_lag, resample_to_output, sample_frames
+from oasis.score.align.lag import find_lag, resample_to_output
 from oasis.score.align.registration import Placement
+from oasis.score.align.sketches import SketchingFrames, sample_frames
 
 HERE = Placement(x=0.0, y=0.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
 
@@ -110,14 +111,39 @@ def test_cells_are_laid_over_by_their_position_in_pixels(x, y):
     assert np.isfinite(recorded[np.isfinite(expected)]).all()
 
 
-def test_the_search_for_a_lag_needs_little_memory_for_each_frame() -> None:
-    frames = np.random.default_rng(0).integers(0, 255, (1003, 36, 64, 1), dtype=np.uint8).repeat(3, axis=3)
-    output, reference = SketchingFrames(frames[3:]).sketch(), SketchingFrames(frames).sketch()
-    tracemalloc.start()
-    try:
-        found = find_lag(output, reference, Placement(x=0.0, y=0.0))
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert (found.lag, found.is_certain) == (3, True)
-    assert peak < 40_000 * len(frames)
+def noise_frames(count):
+    return np.random.default_rng(0).integers(0, 255, (count, 36, 64, 1), dtype=np.uint8).repeat(3, axis=3)
+
+
+def test_the_search_for_a_lag_needs_no_memory_for_further_frames():
+    def peak(count):
+        frames = noise_frames(count)
+        output, reference = sketch(frames[3:]), sketch(frames)
+        tracemalloc.start()
+        try:
+            assert certain_lag(output, reference) == 3
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    assert peak(1800) < 1.05 * peak(900)
+
+
+@pytest.mark.parametrize("block", [1, 7, 20])
+@pytest.mark.parametrize(
+    ("shown", "expected"),
+    [
+        (np.arange(25, 50), (25, [(0, 24, 25)], None)),
+        (np.delete(np.arange(60), 40), (0, [(0, 39, 0), (40, 58, 1)], None)),
+        (np.arange(0, 60, 2), (None, None, 0.5)),
+    ],
+    ids=["excerpt", "dropped frame", "half the rate"],
+)
+def test_the_size_of_the_blocks_changes_no_finding(block, shown, expected, monkeypatch):
+    clips = sketch(noise_frames(60)[shown] // 2), sketch(noise_frames(60)), HERE
+    whole = find_lag(*clips), lag.find_runs(*clips)
+    monkeypatch.setattr(lag, "_BLOCK_FRAMES", block)
+    found, runs = find_lag(*clips), lag.find_runs(*clips)
+    assert (found.error, runs.error) == pytest.approx([result.error for result in whole], rel=1e-3)
+    assert lag.find_rate(*clips) == expected[2]
+    assert expected[2] or (found.lag, runs.runs) == expected[:2]
