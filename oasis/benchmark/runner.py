@@ -25,7 +25,7 @@ from oasis.benchmark.steps.scoring import Scorer
 from oasis.benchmark.steps.setup import Setup
 from oasis.core.runs import dist
 from oasis.core.runs.executor import Executor, local_resources
-from oasis.core.runs.precision import without_autocast
+from oasis.core.runs.precision import default_dtypes
 from oasis.errors import UserError
 
 
@@ -72,7 +72,7 @@ class Bench:
         resources = local_resources(setup.workers, setup.request.chosen_device)
         try:
             with (
-                without_autocast(),  # no key of a stored result has it, and workers would not inherit it
+                default_dtypes(),  # the caller's are in no key of a stored result, and would not reach the workers
                 using_folders(setup.out, setup.work),
                 setup.store.opened(),
                 step("planning the jobs"),

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from tqdm import tqdm
 
-from oasis.core.runs.precision import without_autocast
+from oasis.core.runs.precision import default_dtypes
 from oasis.core.runs.threads import map_ahead, read_ahead
 from oasis.data.video.upright import Pixels
 from oasis.errors import UserError
@@ -35,7 +35,7 @@ class Refuted(Exception):
     """The alignment check has rejected a comparison while it was being scored."""
 
 
-@without_autocast()
+@default_dtypes()
 def measure_together(proposals: Sequence[Proposal]) -> list[Outcome]:
     """Return for each comparison the results of its job's metrics, or why its frames could not all be scored."""
     opened = proposals[0].comparison.opened

@@ -32,7 +32,7 @@ def exact_float32() -> Iterator[None]:
         matmul_precision = torch.get_float32_matmul_precision()
     disable_tf32()
     try:
-        with without_autocast():
+        with _without_autocast():
             yield
     finally:
         torch.backends.cudnn.allow_tf32 = cudnn_allows_tf32
@@ -42,8 +42,19 @@ def exact_float32() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def without_autocast() -> Iterator[None]:
-    """Turn the caller's autocast off in a block or a decorated function. It is often on in a validation loop."""
+def default_dtypes() -> Iterator[None]:
+    """Undo the caller's autocast and default dtype in a block or a decorated function, as a new process has them."""
+    dtype = torch.get_default_dtype()
+    torch.set_default_dtype(torch.float32)
+    try:
+        with _without_autocast():
+            yield
+    finally:
+        torch.set_default_dtype(dtype)
+
+
+@contextlib.contextmanager
+def _without_autocast() -> Iterator[None]:
     with torch.autocast("cpu", enabled=False), torch.autocast("cuda", enabled=False):
         yield
 

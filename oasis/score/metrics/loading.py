@@ -17,6 +17,7 @@ from torch import Tensor, nn
 
 from oasis.core.files.pth import read_pth
 from oasis.core.observer.patching import patched
+from oasis.core.runs.precision import default_dtypes
 from oasis.errors import UserError
 from oasis.score.metrics import torchscript
 
@@ -27,7 +28,7 @@ _releases: list[Callable[[], None]] = []
 
 def kept_loaded(load: Callable[Arguments, Network]) -> Callable[Arguments, Network]:
     """Decorate a loader, so that a process keeps what it returns for all clips, until `release_networks`."""
-    cached = functools.cache(load)
+    cached = functools.cache(default_dtypes()(load))  # a network built in half precision would round its weights
     _releases.append(cached.cache_clear)
     return cast(Callable[Arguments, Network], cached)
 

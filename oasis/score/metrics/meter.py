@@ -22,7 +22,7 @@ from torch import Tensor
 from oasis.core import luma
 from oasis.core.files.tables import Status
 from oasis.core.runs.failures import is_out_of_memory
-from oasis.core.runs.precision import disable_tf32, exact_float32, without_autocast
+from oasis.core.runs.precision import default_dtypes, disable_tf32, exact_float32
 from oasis.data.video import pixels
 from oasis.errors import UserError, one_line
 from oasis.score import undefined_frames
@@ -460,7 +460,7 @@ def known(reference: Frame | None) -> Frame:
     return reference
 
 
-@without_autocast()
+@default_dtypes()
 def measure_clip(
     make: Callable[[Sequence[str], Setting], Meter],
     names: Sequence[str],

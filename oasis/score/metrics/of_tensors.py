@@ -10,7 +10,7 @@ from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis.core.runs.precision import without_autocast
+from oasis.core.runs.precision import default_dtypes
 from oasis.data.video.tensors import from_network
 from oasis.data.weights import MissingWeights
 from oasis.score.metrics import pixel
@@ -37,7 +37,7 @@ def lpips_function(device: str) -> Callable[[Tensor, Tensor], Tensor] | None:
 
 
 @torch.no_grad()
-@without_autocast()
+@default_dtypes()
 def lpips(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"], device: str) -> float | None:
     """Return the mean LPIPS of frames in 0..1, or None if it is not installed."""
     if (distance := lpips_function(device)) is None:

@@ -1,5 +1,6 @@
 import contextlib
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.timing.rounds import measure
 from oasis.data import builtin
 from oasis.profiling.tf32 import tf32_operators
+from oasis.score.metrics.loading import release_networks
 from oasis.score.metrics.meter import exact_inference
 
 backends: Any = torch.backends
@@ -53,21 +55,38 @@ def test_tf32_is_off_inside_and_restored_after(policy: Callable[[], Any], apply:
     assert settings() == before
 
 
-@pytest.mark.filterwarnings("ignore")
-def test_autocast_around_evaluate_changes_no_score() -> None:
-    def brightness(output: torch.Tensor, gt: torch.Tensor) -> torch.Tensor:
-        return F.conv2d(output, torch.ones(1, 3, 1, 1)).float().mean()
+@contextlib.contextmanager
+def default_dtype(dtype: torch.dtype) -> Iterator[None]:
+    torch.set_default_dtype(dtype)
+    try:
+        yield
+        assert torch.get_default_dtype() == dtype
+    finally:
+        torch.set_default_dtype(torch.float32)
 
-    gt = torch.from_numpy(builtin.render_clip("chelsea-zoom", frames=2, height=64, width=64, degraded=False).hr)
-    metrics = ["psnr", "ssim", brightness]
-    expected = oasis.evaluate(gt | 7, gt, metrics)["mean"]
-    with torch.autocast("cpu"):
-        assert list(oasis.evaluate(gt | 7, gt, metrics)["mean"]) == list(expected)
-        assert torch.is_autocast_enabled("cpu")
+
+CALLERS = {
+    "autocast": partial(torch.autocast, "cpu"),
+    "bfloat16": partial(default_dtype, torch.bfloat16),
+    "float64": partial(default_dtype, torch.float64),
+}
 
 
 @pytest.mark.slow
-def test_autocast_around_bench_reaches_neither_the_outputs_nor_the_times(tmp_path: Path) -> None:
+@pytest.mark.parametrize("caller", CALLERS.values(), ids=CALLERS)
+def test_the_callers_dtypes_change_no_score(caller, published, monkeypatch) -> None:
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet")))
+    gt = builtin.render_clip("chelsea-zoom", frames=2, height=64, width=64, degraded=False).hr
+    release_networks()
+    with caller():
+        scores = oasis.evaluate(gt | 7, gt, "psnr,ssim,lpips")["mean"]
+    release_networks()
+    assert list(scores) == list(oasis.evaluate(gt | 7, gt, "psnr,ssim,lpips")["mean"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("caller", CALLERS.values(), ids=CALLERS)
+def test_the_callers_dtypes_reach_neither_the_outputs_nor_the_times_of_a_benchmark(caller, tmp_path: Path) -> None:
     dtypes = set()
 
     class Network(torch.nn.Conv2d):
@@ -79,8 +98,9 @@ def test_autocast_around_bench_reaches_neither_the_outputs_nor_the_times(tmp_pat
     (tmp_path / "gt/clip").mkdir(parents=True)
     for number, frame in enumerate(builtin.render_clip("chelsea-zoom", frames=2, height=64, width=64).hr):
         Image.fromarray(frame).save(tmp_path / f"gt/clip/{number}.png")
-    with torch.autocast("cpu"):
-        oasis.bench({"own": Network(3, 3, 1)}, data=tmp_path / "gt", metrics="psnr", device="cpu", out=tmp_path / "out")
+    methods = {"own": Network(3, 3, 1), "bicubic": "bicubic"}
+    with caller():
+        oasis.bench(methods, data=tmp_path / "gt", metrics="psnr", device="cpu", out=tmp_path / "out")
     assert dtypes == {torch.float32}
 
 
