@@ -27,7 +27,6 @@ from oasis.data.video import pixels
 from oasis.errors import UserError
 
 SCALE = 4
-_STRIP_VALUES = 25_000  # filtered at a time, so that they stay in the cache
 Frame = Float32[ndarray, "h w 3"]
 Frames = Iterator[Frame]
 Stage = Mapping[str, Any]
@@ -413,16 +412,12 @@ def _decimate(
     clip: NDArray, taps: NDArray[np.float64], first: int, scale: int, *, axis: int, border: Border
 ) -> Float[ndarray, "..."]:
     """Return sum_k taps[k] * clip[scale * i + first + k] for every output i along `axis`."""
-    lines = np.moveaxis(clip, axis, 0)
-    padded = lines[np.pad(np.arange(len(lines)), (-first, first + len(taps) - scale), mode=border)]
-    result = np.zeros((len(lines) // scale, *lines.shape[1:]))
-    step = math.ceil(_STRIP_VALUES / lines[0].size)
-    for top in range(0, len(result), step):
-        strip = result[top : top + step]
-        values = np.ascontiguousarray(padded[scale * top : scale * (top + step - 1) + len(taps)], np.float64)
-        for start, tap in enumerate(taps):
-            strip += tap * values[start::scale][: len(strip)]
-    return np.moveaxis(result, 0, axis)
+    length = clip.shape[axis]
+    width = [(0, 0)] * clip.ndim
+    width[axis] = (-first, first + len(taps) - scale)
+    padded = np.moveaxis(np.pad(clip, width, mode=border), axis, 0)
+    shares = (tap * padded[start : start + length : scale] for start, tap in enumerate(taps))
+    return np.moveaxis(sum(shares, start=np.zeros(())), 0, axis)
 
 
 def _round_halves_up(values: NDArray[np.float64]) -> NDArray[np.uint8]:

@@ -75,15 +75,6 @@ def test_bi_is_matlabs_imresize(precision, seed, scale, rows, columns):
         np.testing.assert_array_equal(small, imresize(frame, scale, rounds_between=precision == "uint8"))
 
 
-@pytest.mark.parametrize("name", SHRINK)
-@pytest.mark.parametrize("strip_values", [1, 500, 1000])
-def test_strips_change_no_pixel(name, strip_values, monkeypatch):
-    clip = noise(2, 44, 28, 3)
-    whole = SHRINK[name](clip)
-    monkeypatch.setattr(stages, "_STRIP_VALUES", strip_values)
-    np.testing.assert_array_equal(SHRINK[name](clip), whole)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("clip", OFFICIAL_VID4)
 @pytest.mark.sampled(4)
