@@ -21,8 +21,8 @@ from oasis.data.video import stills
 from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights
 from oasis.score import alignment, clip, decoded, pipeline
-from oasis.score.metrics import flow, lpips_features, perceptual, pixel
-from oasis.score.metrics.meter import Frame, Framewise, Setting
+from oasis.score.metrics import flow, lpips_features, perceptual, pixel, sharing
+from oasis.score.metrics.meter import Frame, Framewise, Setting, batched
 from oasis.score.request import ScoreRequest, plan
 
 FRAMES = 7
@@ -124,6 +124,21 @@ def test_a_batch_has_the_values_of_its_frames(name):
     alone = torch.cat([compare(view(frame), view(frames[:1]), **options) for frame in frames[1:].split(1)])
     assert torch.allclose(compare(view(frames[1:]), view(frames[:1]), **options), alone, rtol=0, atol=1e-6)
     assert alone.diff().min() > 0
+
+
+@pytest.mark.parametrize(("device", "sizes"), [("cpu", [1, 1, 1]), ("cpu:0", [3])], ids=["CPU", "as on a GPU"])
+def test_each_frame_of_a_batch_gets_its_own_value(device, sizes):
+    images = [np.full((4, 6, 3), level, np.uint8)[:, 1:] for level in (3, 5, 7)]
+    mean = mock.Mock(side_effect=lambda pixels, _: pixels.flatten(1).float().mean(dim=1))
+    with sharing.between_outputs(len(images)):
+        values = [batched("mean", mean)(frame, None).item() for frame in Frame.batch(images, device)]
+    assert values == [3, 5, 7]
+    assert [len(call.args[0]) for call in mean.call_args_list] == sizes
+
+
+def test_a_cpu_scores_a_frame_without_a_copy():
+    image = np.zeros((4, 6, 3), np.uint8)
+    assert np.shares_memory(Frame.batch([image], "cpu")[0].pixels.numpy(), image)
 
 
 def test_a_value_from_the_device_that_is_not_a_number_withholds_the_mean():

@@ -62,8 +62,13 @@ class Frame:
 
     @classmethod
     def batch(cls, images: Sequence[Shaped[ndarray, "h w 3"]], device: str) -> "list[Frame]":
-        """Return frames of one size and type that go to a device in one copy, and that `batched` scores together."""
+        """Return frames of one size and type that go to a GPU in one copy, and that `batched` scores together.
+
+        A CPU takes them one by one, which needs no copy, and makes each value independent of the others.
+        """
         frames = [cls(rgb) for rgb in images]
+        if device == "cpu":
+            return frames
         batch = Batch([frame.rgb for frame in frames], device)
         for index, frame in enumerate(frames):
             frame._device, frame._batch, frame._index = device, batch, index
@@ -136,19 +141,12 @@ Score = Callable[[Frame, Frame | None], float | Tensor]
 
 
 def batched(name: str, score: Callable[[Pixels, Frame | None], Shaped[Tensor, "n"]]) -> Score:
-    """Return the score of a frame, given that of a batch of outputs with one reference. It runs once for each batch.
-
-    A CPU takes the outputs one by one, which suits its cache, and makes each value independent of the others.
-    """
-
-    def of_batch(outputs: Pixels, reference: Frame | None) -> Tensor:
-        return torch.cat([score(part, reference) for part in outputs.split(1 if outputs.is_cpu else len(outputs))])
+    """Return the score of a frame, given that of a batch of outputs with one reference. It runs once for each batch."""
 
     def of_frame(output: Frame, reference: Frame | None) -> Tensor:
         batch = output._batch
-        return sharing.once(f"{name} batch", (batch, reference), lambda: of_batch(batch.pixels, reference))[
-            output._index
-        ]
+        values = sharing.once(f"{name} batch", (batch, reference), lambda: score(batch.pixels, reference))
+        return values[output._index]
 
     return of_frame
 

@@ -89,22 +89,38 @@ def psnr(
 ) -> Float64[Tensor, "n"]:
     """Return the PSNR in dB against a peak of 255: over all channels, or of the luma that `weights` of R, G and B make.
 
-    `eps` is added to the squared error of values in [0, 1]; without it equal images are infinitely good.
+    The weights are multiples of 1/255000, as those of all protocols are. `eps` is added to the squared error of values
+    in [0, 1]; without it equal images are infinitely good.
     """
-    sums = []
-    for rows in row_strips(outputs.shape[1], outputs.shape[2], outputs.device):
-        signed = torch.int16 if outputs.dtype == reference.dtype == torch.uint8 else torch.float64
-        difference = (outputs[:, rows].to(signed) - reference[:, rows].to(signed)).double()
-        if weights is not None:  # luma is linear, and its differences can be tiny
-            difference = difference @ _on_device(tuple(weights), outputs.device)
-        sums.append(difference.square_().flatten(1).sum(dim=1))
+    strips = row_strips(outputs.shape[1], outputs.shape[2], outputs.device)
+    sums = [_squared_error(outputs[:, rows], reference[:, rows], weights) for rows in strips]
     count = reference.numel() // (1 if weights is None else 3)
     return -10 * torch.log10(torch.stack(sums).sum(dim=0) / (count * 255**2) + eps)
 
 
+def _squared_error(outputs: Images, reference: Reference, weights: NDArray[np.float64] | None) -> Float64[Tensor, "n"]:
+    """For 8 bits, every value in float32 is an integer below 2**24. So it is exact, at half the time of float64."""
+    if outputs.dtype == reference.dtype == torch.uint8:
+        difference = outputs.short().sub_(reference.short()).float().flatten(1)
+    else:
+        difference = (outputs.double() - reference.double()).flatten(1)
+    if weights is None:
+        groups = difference.square_().unflatten(1, (-1, math.gcd(reference.numel(), 256)))
+        return groups.sum(dim=2).double().sum(dim=1)
+    matrix, unit = _luma_matrix(tuple(weights), math.gcd(reference.numel(), 16), difference.dtype, difference.device)
+    lumas = difference.unflatten(1, (-1, len(matrix))) @ matrix
+    return lumas.flatten(1).double().square_().sum(dim=1) * unit**2
+
+
 @functools.cache
-def _on_device(weights: tuple[float, ...], device: torch.device) -> Float64[Tensor, "3"]:
-    return torch.tensor(weights, dtype=torch.float64, device=device)
+def _luma_matrix(
+    weights: tuple[float, ...], count: int, dtype: torch.dtype, device: torch.device
+) -> tuple[Float[Tensor, "3*count count"], float]:
+    """Return the matrix of integers that gives the lumas of `count` pixels, and their unit. One pixel is slower."""
+    parts = np.rint(255000 * np.array(weights)).astype(int)
+    common = math.gcd(*parts)
+    matrix = np.kron(np.eye(count), parts[:, None] // common)
+    return torch.tensor(matrix, dtype=dtype, device=device), common / 255000
 
 
 def ssim(outputs: Images, reference: Reference, **options: Any) -> Float64[Tensor, "n"]:

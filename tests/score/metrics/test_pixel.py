@@ -150,6 +150,16 @@ def test_the_squared_error_of_8_bits_is_exact_however_large(size) -> None:
     assert value("psnr@rgb", 255 - gt, gt) == pytest.approx(expected, abs=1e-13)
 
 
+@pytest.mark.parametrize("name", [name for name, protocol in pixel.PROTOCOLS.items() if "weights" in protocol.options])
+@pytest.mark.parametrize("size", [(1, 1), (2, 3), (4, 5), (131, 1283), (144, 1280)])
+def test_the_psnr_of_luma_has_the_digits_of_float64(name, size):
+    output, gt = np.random.default_rng(0).choice(np.uint8([0, 1, 254, 255]), (2, 1, *size, 3))
+    options = pixel.PROTOCOLS[name].options
+    error = np.mean(((output.astype(float) - gt) @ options["weights"] / 255) ** 2) + options.get("eps", 0)
+    value = pixel.psnr(torch.from_numpy(output), torch.from_numpy(gt), **options).item()
+    assert value == pytest.approx(-10 * np.log10(error), abs=1e-11)
+
+
 def test_errors_that_almost_cancel_in_luma_keep_their_digits() -> None:
     gt = np.full((40, 40, 3), 100, np.uint8)
     errors = np.array([53, -27, 0])
