@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "c428e55b657e"
+ACCEPTED_CODE = "0bd9bc09bf4e"

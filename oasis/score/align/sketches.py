@@ -71,7 +71,9 @@ class SketchingFrames:
         self, frames: Iterable[UInt8[ndarray, "h w 3"]], *, scale: int = 1, native: tuple[int, int] | None = None
     ) -> None:
         self._frames, self._scale, self._native = iter(frames), scale, native
-        self._thumbnails: list[UInt8[ndarray, "v u"]] = []
+        # One buffer, because small arrays between FFmpeg's freed frames keep glibc from reusing those.
+        self._thumbnails = bytearray()
+        self._count = 0
         self._samples: dict[int, SampledFrame] = {}
         self._stride = 1
         self._sides = (0, 0)
@@ -79,11 +81,12 @@ class SketchingFrames:
     def __iter__(self) -> Iterator[UInt8[ndarray, "h w 3"]]:
         """Yield the frames."""
         for frame in self._frames:
-            number = len(self._thumbnails)
+            number = self._count
             self._sides = frame.shape[0], frame.shape[1]
             rounded = pixels.round_to_8_bits(frame)
             # Green carries most of the luma, and needs no copy if frames are stored in planes.
-            self._thumbnails.append(_thumbnail(rounded[..., 1], _shrink_factor(*self._sides)))
+            self._thumbnails += _thumbnail(rounded[..., 1], _shrink_factor(*self._sides)).data
+            self._count += 1
             if number % self._stride == 0:
                 self._samples[number] = _sampled_frame(rounded, *self.grid())
                 if len(self._samples) > 2 * _SAMPLED_FRAMES:
@@ -100,15 +103,15 @@ class SketchingFrames:
 
     def sketch_so_far(self) -> Sketch:
         """Return the sketch of the frames that were yielded. Raises UserError if there are none."""
-        if not self._thumbnails:
+        if not self._count:
             raise UserError("a clip without frames cannot be aligned")
         width, height = self.grid()
         rows, columns = self._sides
         factor = _shrink_factor(rows, columns)
         colour_factor = _colour_factor(rows, columns)
         return Sketch(
-            size=ClipSize(frames=len(self._thumbnails), height=height, width=width),
-            thumbnails=np.stack(self._thumbnails),
+            size=ClipSize(frames=self._count, height=height, width=width),
+            thumbnails=np.array(self._thumbnails).reshape(self._count, rows // factor, columns // factor),
             pitch=(factor * width / columns, factor * height / rows),
             colour_pitch=(colour_factor * width / columns, colour_factor * height / rows),
             samples=dict(self._samples),
