@@ -22,14 +22,11 @@ def measure_phases(
     functions: Mapping[str, Callable[[], Any]],
     rounds: int | StoppingRule,
     clock: PhaseClock,
-    before_call: Callable[[], object] | None = None,
 ) -> dict[str, dict[str, Measurement]]:
-    """Return what `measure` does for each phase, `TOTAL` first. `before_call` runs outside the clock."""
+    """Return what `measure` does for each phase, `TOTAL` first."""
     calls: list[dict[str, float]] = []
 
     def total_seconds(function: Callable[[], Any]) -> float:
-        if before_call:
-            before_call()
         calls.append(clock(function))
         return calls[-1][TOTAL]
 

@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field, fields
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +25,17 @@ from oasis.score.devices import choose_device
 
 Build = tuple[Any, ...]
 """A function that returns a call, and its arguments, which can be pickled."""
-FLUSHED_CACHES = 4
-"""Size of the buffer that flushes caches, in caches: they do not always evict the oldest data first."""
-_CACHES = Path("/sys/devices/system/cpu/cpu0/cache")
+TIMING_OPTIONS = f"""
+    [timing]
+    --rounds N            calls of each candidate (default: as many as --spread needs)
+    --spread NUMBER=0.02  repeat until each median has this relative precision
+    --seconds NUMBER=30   time each case for at most this many seconds
+    {DEVICE_OPTION}
+    --dtype {"|".join(DTYPES)}  precision (default: float32 on a CPU, bfloat16 on CUDA)
+    --threads N           number of torch threads; 1 is the steadiest on a shared machine
+    --no-memory           do not measure peak memory
+    --csv OUT.csv         also write the rows to this file
+"""
 
 
 def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **values: object) -> int:
@@ -37,21 +44,11 @@ def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **v
     `run` gets a `Profile`, to which it adds rows, and its own arguments by name; it returns its findings, or None if it
     timed nothing.
     """
-    usage = (
-        "\n        [timing]\n        --rounds N          calls of each candidate (default: as many as --spread "
-        "needs)\n        --spread NUMBER=0.02  repeat until each median has this relative precision\n        "
-        "--seconds NUMBER=30  time each case for at most this many seconds\n        --cold              flush the "
-        f"caches before every call\n        {DEVICE_OPTION}\n        --dtype {'|'.join(DTYPES)}  precision (default: "
-        "float32 on a CPU, bfloat16 on CUDA)\n        --threads N         number of torch threads; 1 is the "
-        "steadiest on a shared machine\n        --no-memory         do not measure peak memory, which starts a new "
-        "process each time\n        --csv OUT.csv       also write the rows to this file\n    "
-    )
 
     def run_with_setting(
         rounds: int | None,
         spread: float,
         seconds: float,
-        cold: bool,
         device: str | None,
         dtype: str | None,
         threads: int | None,
@@ -64,12 +61,13 @@ def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **v
         target_device = choose_device(device)
         stopping = rounds or StoppingRule(spread=spread, seconds=seconds)
         number_type = dtype or ("bfloat16" if target_device == "cuda" else "float32")
-        setting = TimingSetting(device=target_device, dtype=number_type, cold=cold, rounds=stopping)
+        setting = TimingSetting(device=target_device, dtype=number_type, rounds=stopping)
         timings = Profile(setting=setting, memory=not no_memory)
         if (findings := run(timings, **extra)) is not None:
             print_timings(timings, findings, csv)
 
-    return run_script(description + usage, run_with_setting, [column.name for column in fields(Timing)], **values)
+    columns = [column.name for column in fields(Timing)]
+    return run_script(description + TIMING_OPTIONS, run_with_setting, columns, **values)
 
 
 @dataclass(kw_only=True)
@@ -100,9 +98,8 @@ class Profile(Timings):
         """
         device, first = self.setting.device, next(iter(calls.values()))
         clock = clock or (lambda call: {TOTAL: device_clock(device)(call)})
-        flush = cache_flusher(device) if self.setting.cold else None
         self.before = self.before or machine.machine_state(device, first)
-        measurements = measure_phases(calls, self.setting.rounds, clock, flush)
+        measurements = measure_phases(calls, self.setting.rounds, clock)
         self.after = machine.machine_state(device, first)
         for name, phases in measurements.items():
             total, call = phases[TOTAL], calls[name]
@@ -159,8 +156,7 @@ def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -
             else "come from a single call, so their precision is unknown"
         )
         print(f"rounds ended by {reason}: the median totals {precision}")
-    caches = "cold" if timings.setting.cold else "warm"
-    print(f"the harness overhead is {timings.harness_overhead:.4%} of the shortest time; caches are {caches}")
+    print(f"the harness overhead is {timings.harness_overhead:.4%} of the shortest time")
     before, after = timings.before, timings.after
     assert before and after  # `measure` notes both
     slowed = {
@@ -181,24 +177,6 @@ def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -
     if csv is not None:
         timings.write(csv)
         print(csv)
-
-
-def last_level_cache_bytes(device: torch.device | str, caches: Path = _CACHES) -> int:
-    """Return the size of the largest cache before `device`'s memory; ValueError where the system does not say it."""
-    if torch.device(device).type == "cuda":
-        return int(torch.cuda.get_device_properties(device).L2_cache_size)
-    sizes = [int(path.read_text(encoding="ascii").rstrip("K\n")) for path in caches.glob("index*/size")]
-    if not sizes:
-        raise ValueError(
-            f"--cold needs the size of the last-level cache, which {caches} does not report; remove --cold"
-        )
-    return 2**10 * max(sizes)
-
-
-def cache_flusher(device: torch.device | str) -> Callable[[], Any]:
-    """Return a function that evicts the caches of a device by writing `FLUSHED_CACHES` times their size."""
-    buffer = torch.zeros(FLUSHED_CACHES * last_level_cache_bytes(device) // 4, dtype=torch.int32, device=device)
-    return partial(buffer.add_, 1)
 
 
 def peak_memory_mib(

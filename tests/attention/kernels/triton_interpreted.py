@@ -362,7 +362,7 @@ def test_a_resumed_run_keeps_the_triton_kernels(
 
 @EXHAUSTIVE
 def test_the_benchmark_checks_values_before_it_times(monkeypatch: pytest.MonkeyPatch) -> None:
-    timings = Profile(setting=TimingSetting(device="cpu", dtype="float32", cold=False, rounds=1))
+    timings = Profile(setting=TimingSetting(device="cpu", dtype="float32", rounds=1))
     options = {"grid": ["2x4x4"], "routing": ["frame+summary2"], "heads": 1, "d": 24, "no_flex": True}
     profile_kernels(timings, **options)
     assert [row.backend for row in timings.rows] == ["sdpa", "triton", "folded"]

@@ -80,11 +80,11 @@ def test_a_profiler_prints_and_writes(
         "2",
         "--no-memory",
     ]
-    assert run(monkeypatch, "profile_attention.py", *small, "--cold", "--device", "cpu", "--csv", str(out)) == 0
+    assert run(monkeypatch, "profile_attention.py", *small, "--device", "cpu", "--csv", str(out)) == 0
     output = capsys.readouterr().out
-    for expected in ("tokens^", "beats dense:", "of the FLOPs", "cold", "MHz", str(out)):
+    for expected in ("tokens^", "beats dense:", "of the FLOPs", "MHz", str(out)):
         assert expected in output
-    assert ",cold," in out.read_text()
+    assert ",warm," in out.read_text()
     fingerprint = tables.read_rows(out, tables.Timing)[1]
     assert (fingerprint["heads"], fingerprint["head_dim"]) == (3, 8)
     assert any("of the FLOPs" in finding for finding in fingerprint["findings"])

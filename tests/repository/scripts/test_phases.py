@@ -1,5 +1,4 @@
 import time
-from collections.abc import Callable
 
 import pytest
 import torch
@@ -89,20 +88,6 @@ def test_overhead_is_that_of_as_many_empty_sections() -> None:
     clock = cpu_section_clock(now=lambda: float(next(now)))  # a tick each time it is asked
     assert section_overhead(clock, lambda: None) == 1
     assert section_overhead(clock, lambda: Ticks().run({"a": {"b": {}}, "c": {}})) == 7
-
-
-def test_caches_can_be_flushed_before_every_call_and_outside_the_clock() -> None:
-    events: list[str] = []
-
-    def clock(function: Callable[[], None]) -> dict[str, float]:
-        events.append("start")
-        function()
-        events.append("stop")
-        return {TOTAL: 1.0}
-
-    flush = lambda: events.append("flush")  # noqa: E731
-    measure_phases({"a": lambda: events.append("call")}, 2, clock, flush)
-    assert events == ["flush", "start", "call", "stop"] * 3
 
 
 def test_each_phase_is_compared_with_that_of_the_first_candidate() -> None:

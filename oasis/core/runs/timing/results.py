@@ -19,11 +19,10 @@ TOTAL = "total"
 
 @dataclass(frozen=True, kw_only=True)
 class TimingSetting:
-    """Device, dtype and caches of everything that a run times, and how many rounds."""
+    """Device and dtype of everything that a run times, and how many rounds."""
 
     device: str = "cpu"
     dtype: str = "float32"
-    cold: bool = False
     rounds: int | StoppingRule = field(default_factory=StoppingRule)
 
 
@@ -53,7 +52,7 @@ class Timings:
             **{name: getattr(measurement, name) for name in ("p20", "p50", "p80", "ratio", "rounds")},
             dtype=self.setting.dtype,
             device=device,  # type: ignore[arg-type]
-            cache="cold" if self.setting.cold else "warm",
+            cache="warm",
             **row_fields,
         )
         self.rows.append(row)
