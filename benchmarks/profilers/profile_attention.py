@@ -1,4 +1,4 @@
-"""Benchmark routed attention and head profiling against the fastest dense backend: time, memory, scaling, crossover.
+"""Benchmark routed attention and head profiling against the fastest dense backend, in time and memory.
 
 Example: profile_attention.py --routing frame --routing global=1,window-8x8=2 --frames 1,3,5,9 --csv attention.csv
 
@@ -20,9 +20,8 @@ from typing import Any
 
 import torch
 import torch.nn.functional as F
-from profiler import Profile, run_profiler
+from profiler import DENSE, Profile, run_profiler
 from torch import Tensor
-from trends import DENSE, PROBES, crossover_by_routing, growth_by_candidate
 
 from oasis.attention.diagnostics import attention_statistics
 from oasis.attention.kernels import attend, sdpa
@@ -37,6 +36,8 @@ from oasis.core.runs.timing.results import TimingSetting
 from oasis.routing import FRAME, Pattern
 from oasis.routing.shares import THIRDS, read_or_build_table
 
+PROBES = ("probe log-sum-exps", "probe all statistics")
+"""The candidates that measure heads."""
 PROBED = (FRAME, window(8, 8))
 
 
@@ -122,7 +123,6 @@ def time_attention(
             **{f"{label} ({backend})": (label, backend, patterns) for label, backend, patterns in routed},
             **{name: (name, "folded", ()) for name in PROBES if probe},
         }
-        timings.tokens[str(grid)] = grid.tokens
         timings.time(
             {name: attention_call(case, *candidate) for name, candidate in candidates.items()},
             {name: {"subject": label, "backend": backend} for name, (label, backend, _) in candidates.items()},
@@ -175,12 +175,7 @@ def profile_attention(
     routings = [patterns_of_layer(text, heads) for text in routing or [THIRDS]]
     grids = dict.fromkeys([base, *lengths, *shapes])
     time_attention(timings, grids, routings, heads=heads, d=d, backends=backend or ["folded"], probe=not no_probe)
-    lines = [
-        f"{name}: time grows with {kind} as {fit}"
-        for kind, swept in (("length", [base, *lengths]), ("resolution", [base, *shapes]))
-        for name, fit in growth_by_candidate(timings, [str(grid) for grid in swept]).items()
-    ]
-    lines += [f"{name} beats {DENSE}: {point}" for name, point in crossover_by_routing(timings).items()]
+    lines = []
     for patterns in routings:
         share = sum(attended_pairs(pattern, base) for pattern in patterns) / (heads * attended_pairs(GLOBAL, base))
         lines.append(f"{describe_patterns(patterns)} has {share:.3f} of the FLOPs of dense attention on {base}")

@@ -18,8 +18,7 @@ import torch
 import torch.nn.functional as F
 from estimate_gpu_attention import GRIDS, ROUTINGS
 from profile_attention import AttentionCase, attention_call, describe_patterns, patterns_of_layer
-from profiler import Profile, run_profiler
-from trends import DENSE
+from profiler import DENSE, Profile, run_profiler
 
 from oasis.attention.kernels import attend, choice, sdpa
 from oasis.attention.patterns import Pattern, parse_pattern

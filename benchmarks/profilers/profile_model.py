@@ -1,11 +1,13 @@
-"""Benchmark a whole network by phase, dense and routed, with the speed-up limit given by Amdahl's law.
+"""Benchmark a whole network, dense and routed, with each attention backend, in fp8, compiled and as CUDA graphs.
+
+`oasis flops --time` splits the time of a network by part, and states what routing could save at most.
 
 Example: profile_model.py --model random-wan-1.3b --layers 2 --clip 9x90x160 --routing global=1,frame=1,window-8x8=1
 
 Arguments:
     --model NAME=tiny  tiny, a folder, or random-tiny | random-wan-1.3b[-fast]
     --layers N         number of layers, for random-* models only
-    --clip TxHxW...    frames, rows, columns of LQ (default: 17x48x80); with several, the scaling is fitted
+    --clip TxHxW...    frames, rows, columns of LQ (default: 17x48x80)
     --routing R...     routing.json or pattern=share,... (default: {thirds})
     --backend {backends}...  backends for routed attention (default: folded)
     --fp8              add every network with linear layers in fp8 (CUDA, bfloat16 only)
@@ -17,24 +19,21 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import torch
-import trends
-from phases import PhaseClock, device_section_clock, exclusive_seconds
-from profiler import Profile, run_profiler
+from profiler import DENSE, Profile, run_profiler
 from torch import Tensor, nn
 
 from oasis.attention.kernels import sdpa
 from oasis.cli.options import NETWORK_BACKENDS
 from oasis.cli.values import parse_sizes
-from oasis.core.runs.timing.results import TOTAL, TimingSetting
+from oasis.core.runs.timing.results import TimingSetting
 from oasis.core.runs.timing.rounds import measure
 from oasis.model import cuda_graphs, fp8
 from oasis.model.loading import find_config, load_model, route
 from oasis.model.oasis import Oasis
 from oasis.model.sequence_parallel import set_attention_backend
-from oasis.model.tiling import latent_grid
 from oasis.routing.shares import THIRDS, read_or_build_table
 
 Clip = tuple[int, int, int]
@@ -62,7 +61,7 @@ class TimedNetwork:
     def name(self) -> str:
         """The name of a row's subject."""
         size = "" if self.layers is None else f" {self.layers} layers"
-        return " ".join([f"{self.model}{size}", self.routing or trends.DENSE, *self.forms])
+        return " ".join([f"{self.model}{size}", self.routing or DENSE, *self.forms])
 
 
 def build_network(network: TimedNetwork) -> Oasis:
@@ -145,12 +144,10 @@ def fastest_dense_backend(model: nn.Module, clip: Clip, setting: TimingSetting) 
 
 
 def time_networks(timings: Profile, networks: Mapping[str, TimedNetwork], clips: Iterable[Clip]) -> Profile:
-    """Time networks on LQ clips, and add a row for each clip, network and phase; the first one is the baseline."""
+    """Time networks on LQ clips, and add a row for each clip and network; the first one is the baseline."""
     models = {name: build_network(network) for name, network in networks.items()}
     first = next(iter(models.values()))
     for clip in clips:
-        latent = latent_grid(clip, first.scale, first.config.dit.patch)
-        timings.tokens[case_name(clip)] = first.dit.grid((latent.t, latent.h, latent.w)).tokens
         dense = fastest_dense_backend(first, clip, timings.setting)
         # A replay of a graph allocates nothing: its memory was taken by the capture.
         measured = {name: variant for name, variant in networks.items() if "graph" not in variant.forms}
@@ -158,7 +155,6 @@ def time_networks(timings: Profile, networks: Mapping[str, TimedNetwork], clips:
             {name: network_call(variant, clip, dense, models[name]) for name, variant in networks.items()},
             row_fields(networks, dense),
             {name: (network_call, variant, clip, dense) for name, variant in measured.items()},
-            clock_with_rest(device_section_clock(timings.setting.device)),
             what="model",
             case=case_name(clip),
             frames=clip[0],
@@ -192,20 +188,6 @@ def case_name(clip: Clip) -> str:
     return "x".join(map(str, clip))
 
 
-def clock_with_rest(clock: PhaseClock) -> PhaseClock:
-    """Return a clock that also reports the time outside all sections as `rest`, and that of `dit` alone as `dit/rest`.
-
-    A replayed step has no sections, and then nothing is added.
-    """
-
-    def clock_phases(function: Callable[[], Any]) -> dict[str, float]:
-        seconds = clock(function)
-        outside = exclusive_seconds(seconds)
-        return seconds | ({"dit/rest": outside["dit"], "rest": outside[TOTAL]} if "dit" in seconds else {})
-
-    return clock_phases
-
-
 def row_fields(networks: Mapping[str, TimedNetwork], dense: str) -> dict[str, dict[str, str]]:
     """Return what the rows of networks say of them; `dense`: the dense attention backend."""
     return {
@@ -231,16 +213,10 @@ def profile_model(
     chosen = [name for option, name in FORMS.items() if forms[option]]
     networks = networks_to_time(model, timings.setting, layers=layers, routings=routing, backends=backend, forms=chosen)
     time_networks(timings, networks, clips)
-    lines = [
-        f"{name}: self-attention takes {1 - 1 / ceiling:.1%} of the time; removing it would give a speed-up of "
-        f"{ceiling:.2f} (Amdahl's law)"
-        for name, ceiling in trends.amdahl_limits(timings).items()
+    return [
+        f"{row.subject} ({row.backend}) on {row.case}: {row.frames / row.p50:.2f} frames/s without I/O"
+        for row in timings.rows
     ]
-    rates = trends.frame_rates(timings)
-    lines += [f"{name}: {rate:.2f} frames/s without I/O" for name, rate in rates.items()]
-    lines += [f"{name}: time grows as {fit}" for name, fit in trends.growth_by_candidate(timings).items()]
-    lines += [f"{name} beats dense: {point}" for name, point in trends.crossover_by_routing(timings).items()]
-    return lines
 
 
 if __name__ == "__main__":

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field, fields
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 import pandas as pd
 import torch
-from phases import PhaseClock, measure_phases, section_overhead
 from torch.profiler import ProfilerActivity
 
 from oasis.cli.options import DEVICE_OPTION
@@ -20,11 +20,13 @@ from oasis.cli.values import DTYPES
 from oasis.core.files.tables import Timing
 from oasis.core.runs.timing import machine
 from oasis.core.runs.timing.results import TOTAL, Timings, TimingSetting
-from oasis.core.runs.timing.rounds import Stopped, StoppingRule, device_clock
+from oasis.core.runs.timing.rounds import Stopped, StoppingRule, device_clock, measure
 from oasis.score.devices import choose_device
 
 Build = tuple[Any, ...]
 """A function that returns a call, and its arguments, which can be pickled."""
+DENSE = "dense"
+"""The name of the baseline."""
 TIMING_OPTIONS = f"""
     [timing]
     --rounds N            calls of each candidate (default: as many as --spread needs)
@@ -74,12 +76,10 @@ def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **v
 class Profile(Timings):
     """Timings of candidates that take turns; `memory`: also measure how much they take.
 
-    `tokens` of each case; `endings`: what ended the rounds, with the widest spread of a median there (see
-    `median_spread`).
+    `endings`: what ended the rounds, with the widest spread of a median there (see `median_spread`).
     """
 
     memory: bool = False
-    tokens: dict[str, int] = field(default_factory=dict)
     endings: dict[Stopped, float] = field(default_factory=dict)
 
     def time(
@@ -87,34 +87,30 @@ class Profile(Timings):
         calls: Mapping[str, Callable[[], Any]],
         extra_fields: Mapping[str, Mapping[str, Any]],
         builds: Mapping[str, Build],
-        clock: PhaseClock | None = None,
         **common_fields: Any,
     ) -> None:
-        """Time calls in turns, the first of them the baseline, and append a row for each phase of each.
+        """Time calls in turns, the first of them the baseline, and append a row for each.
 
         `extra_fields` are those of the rows of a call by its name, `common_fields` those of all rows. Peak memory is
         measured of the calls that `builds` knows how to build. The machine before and after, the kernels that ran and
         the harness's overhead are noted, too.
         """
         device, first = self.setting.device, next(iter(calls.values()))
-        clock = clock or (lambda call: {TOTAL: device_clock(device)(call)})
         self.before = self.before or machine.machine_state(device, first)
-        measurements = measure_phases(calls, self.setting.rounds, clock)
+        measurements = measure(calls, self.setting.rounds, device=device)
         self.after = machine.machine_state(device, first)
-        for name, phases in measurements.items():
-            total, call = phases[TOTAL], calls[name]
-            self.harness_overhead = max(self.harness_overhead, section_overhead(clock, call) / total.p50)
-            self.endings[total.stopped] = max(total.spread, self.endings.get(total.stopped, 0))
-            self.kernels[name] = self.kernels.get(name) or kernel_names(call, device)
+        overhead = median(device_clock(device)(lambda: None) for _ in range(200))
+        for name, time in measurements.items():
+            self.harness_overhead = max(self.harness_overhead, overhead / time.p50)
+            self.endings[time.stopped] = max(time.spread, self.endings.get(time.stopped, 0))
+            self.kernels[name] = self.kernels.get(name) or kernel_names(calls[name], device)
             measured = self.memory and name in builds
-            peak = peak_memory_mib(*builds[name], device=device, built=call) if measured else None
-            for phase, measurement in phases.items():
-                peak_mib = peak if phase == TOTAL else None
-                self.add(measurement, phase=phase, peak_mib=peak_mib, **extra_fields[name], **common_fields)
+            peak = peak_memory_mib(*builds[name], device=device, built=calls[name]) if measured else None
+            self.add(time, phase=TOTAL, peak_mib=peak, **extra_fields[name], **common_fields)
 
     def table(self) -> str:
         """Return the rows as text."""
-        columns = ["subject", "phase", "case", "backend", "p20", "p50", "p80", "ratio", "peak_mib"]
+        columns = ["subject", "case", "backend", "p20", "p50", "p80", "ratio", "peak_mib"]
         table = pd.DataFrame(self.rows)[columns].astype({"peak_mib": float})
         table[["p20", "p50", "p80"]] *= 1000
         note = (
@@ -155,7 +151,7 @@ def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -
             if spread < float("inf")
             else "come from a single call, so their precision is unknown"
         )
-        print(f"rounds ended by {reason}: the median totals {precision}")
+        print(f"rounds ended by {reason}: the medians {precision}")
     print(f"the harness overhead is {timings.harness_overhead:.4%} of the shortest time")
     before, after = timings.before, timings.after
     assert before and after  # `measure` notes both

@@ -1,9 +1,9 @@
 """Time attention at the built-in sizes with pytest-benchmark. Times are recorded, not asserted."""
 
 import pytest
-from profile_attention import AttentionCase, attention_call
+from profile_attention import PROBES, AttentionCase, attention_call
+from profiler import DENSE
 from pytest_benchmark.fixture import BenchmarkFixture
-from trends import DENSE, PROBES
 
 from oasis.attention.kernels.sdpa import PLAIN
 from oasis.attention.patterns.grid import Grid

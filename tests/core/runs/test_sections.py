@@ -3,6 +3,7 @@ from collections.abc import Iterator
 
 import pytest
 import torch
+from mini_models import network
 from torch import Tensor
 
 from oasis.core.runs.sections import report_sections_to, section
@@ -58,3 +59,14 @@ def test_an_error_ends_the_listening() -> None:
 def test_sections_stand_in_code_that_is_compiled_as_one_graph() -> None:
     compiled = torch.compile(doubled, fullgraph=True, backend="eager")
     assert torch.equal(compiled(torch.ones(3)), torch.full((3,), 2.0))
+
+
+@pytest.mark.slow
+def test_the_network_passes_through_its_sections_and_listening_changes_no_bit() -> None:
+    model, log = network().requires_grad_(False), Log()
+    clip = torch.rand(1, 3, 5, 16, 24, generator=torch.Generator().manual_seed(0))
+    with report_sections_to(log.section):
+        heard = model(clip)
+    assert torch.equal(heard, model(clip))
+    entered = dict.fromkeys(event[1:] for event in log.events)
+    assert " ".join(entered) == "unshuffle dit self-attention cross-attention mlp skip decoder bicubic"

@@ -82,7 +82,7 @@ def test_a_profiler_prints_and_writes(
     ]
     assert run(monkeypatch, "profile_attention.py", *small, "--device", "cpu", "--csv", str(out)) == 0
     output = capsys.readouterr().out
-    for expected in ("tokens^", "beats dense:", "of the FLOPs", "MHz", str(out)):
+    for expected in ("1x4x4", "of the FLOPs", "MHz", str(out)):
         assert expected in output
     assert ",warm," in out.read_text()
     fingerprint = tables.read_rows(out, tables.Timing)[1]

@@ -7,26 +7,21 @@ import profile_attention as attention
 import profile_model as model
 import pytest
 import torch
-import trends
 from messages import raises_about
 from mini_models import checkpoint
 from profiler import Profile, kernel_names
-from torch import Tensor
-from trends import fit_growth
 
 from oasis.attention.patterns.grid import Grid
 from oasis.core.files import tables
-from oasis.core.runs import sections
 from oasis.core.runs.timing.results import TOTAL, TimingSetting
 from oasis.model import fp8
-from oasis.model.oasis import Oasis
 from oasis.routing.shares import THIRDS, patterns_by_shares
 
 ONCE = TimingSetting(rounds=2)
 COMPILED = pytest.mark.skipif("standin_gpu" in sys.modules, reason="the stand-in device runs no compiled code")
 
 
-def test_attention_has_a_baseline_growth_and_crossover_and_its_rows_come_back(tmp_path: Path) -> None:
+def test_attention_has_a_baseline_and_its_rows_come_back(tmp_path: Path) -> None:
     grids = [Grid(2, 8, 8), Grid(4, 8, 8)]
     routed = [patterns_by_shares("frame=1,global=1", 2)]
     result = attention.time_attention(Profile(setting=ONCE), grids, routed, heads=2, d=16)
@@ -34,10 +29,6 @@ def test_attention_has_a_baseline_growth_and_crossover_and_its_rows_come_back(tm
     assert [(row.subject, row.case) for row in result.rows] == [(s, str(grid)) for grid in grids for s in subjects]
     assert {row.baseline for row in result.rows} == {"dense"} and result.rows[0].ratio == 1
     assert any("attention" in name for name in result.kernels["dense"])
-    fits = trends.growth_by_candidate(result)
-    assert fits["dense"] == fit_growth([128, 256], [row.p50 for row in result.rows if row.subject == "dense"])
-    assert set(trends.crossover_by_routing(result)) == {"1 frame + 1 global (folded)"}
-    assert trends.growth_by_candidate(result, ["2x8x8"]) == {}
     result.write(tmp_path / "rows.csv")
     rows, fingerprint = tables.read_rows(tmp_path / "rows.csv", tables.Timing)
     assert rows == result.rows and fingerprint["kernels"] == result.kernels and fingerprint["harness_overhead"] > 0
@@ -55,37 +46,26 @@ def test_ordered_tokens_are_a_backend_of_attention_and_of_networks(tmp_path: Pat
     assert network.dit.backend == "ordered"
 
 
-def test_a_network_s_phases_are_rows_and_give_amdahl_s_ceiling(tmp_path: Path) -> None:
+def test_a_routed_network_is_timed_against_the_dense_one(tmp_path: Path) -> None:
     folder = checkpoint(tmp_path / "model")
     setting = TimingSetting(rounds=3)
     networks = model.networks_to_time(str(folder), setting, routings=["frame"])
     result = model.time_networks(Profile(setting=setting), networks, [(5, 16, 24)])
-    dense, routed = dict.fromkeys(row.subject for row in result.rows)
-    rows = {(row.subject, row.phase): row for row in result.rows}
-    assert dense.endswith("dense") and routed.endswith("frame")
-    assert rows[dense, TOTAL].frames == 5 and rows[routed, TOTAL].baseline == dense
-    whole, part = rows[dense, TOTAL].p50, rows[dense, "dit/self-attention"].p50
-    assert trends.amdahl_limits(result)[f"{dense} on 5x16x24"] == pytest.approx(whole / (whole - part))
-    assert trends.frame_rates(result)[f"{dense} on 5x16x24"] == pytest.approx(5 / whole)
-    inside = sum(row.p50 for (name, phase), row in rows.items() if name == dense and phase.startswith("dit/"))
-    assert inside == pytest.approx(rows[dense, "dit"].p50, rel=0.9)
-    assert result.tokens == {"5x16x24": 2 * 8 * 12}
+    dense, routed = result.rows
+    assert dense.subject.endswith("dense") and routed.subject.endswith("frame")
+    assert dense.frames == 5 and routed.baseline == dense.subject and dense.ratio == 1
     result.write(tmp_path / "rows.csv")
     assert tables.read_rows(tmp_path / "rows.csv", tables.Timing)[0] == result.rows
 
 
-def test_a_network_as_graphs_is_timed_beside_the_others_as_a_whole(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("oasis.model.cuda_graphs.capture_graphs", without_sections)
+def test_a_network_as_graphs_is_timed_beside_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("oasis.model.cuda_graphs.capture_graphs", lambda network: network)
     folder = str(checkpoint(tmp_path / "model"))
     networks = model.networks_to_time(folder, ONCE, routings=["frame"], forms=["graph"])
     result = model.time_networks(Profile(setting=ONCE), networks, [(5, 16, 24)])
     totals = [(row.subject, row.baseline) for row in result.rows if row.phase == TOTAL]
     dense = f"{folder} dense"
     assert totals == [(f"{folder} {name}", dense) for name in ("dense", "frame", "dense graph", "frame graph")]
-    assert {row.phase for row in result.rows if row.subject == f"{folder} dense graph"} == {TOTAL, "decoder", "bicubic"}
-    assert set(trends.amdahl_limits(result)) == {f"{folder} {name} on 5x16x24" for name in ("dense", "frame (folded)")}
 
 
 @pytest.mark.gpu
@@ -101,17 +81,6 @@ def test_every_backend_and_form_of_a_network_is_timed_on_cuda(backend: str) -> N
     result = model.time_networks(Profile(setting=setting), networks, [(5, 16, 24), (1, 16, 24)])
     totals = [row for row in result.rows if row.phase == TOTAL]
     assert len(totals) == 2 * 2 * 2 * (1 + fp8_runs) and all(row.p50 > 0 for row in totals)
-
-
-def without_sections(network: Oasis) -> Oasis:
-    """Stand in for a capture, which hides the sections inside the step."""
-
-    def step(lq: Tensor) -> Tensor:
-        with sections.report_sections_to(None):
-            return network.latents(lq)
-
-    network.graphed = step
-    return network
 
 
 def test_fewer_layers_are_for_random_weights_only() -> None:

@@ -1,4 +1,5 @@
 import math
+import time
 from collections.abc import Callable, Mapping
 
 import numpy as np
@@ -7,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from messages import raises_about
 
-from oasis.core.runs.timing.rounds import Measurement, StoppingRule, measure, median_spread
+from oasis.core.runs.timing.rounds import Measurement, StoppingRule, measure, median_spread, wall_clock
 
 
 class Played:
@@ -70,3 +71,7 @@ def test_the_spread_covers_the_true_median_95_times_in_100() -> None:
 def test_a_median_is_never_known_exactly() -> None:
     with raises_about("spread positive"):
         StoppingRule(spread=0)
+
+
+def test_the_wall_clock_is_that_of_the_cpu() -> None:
+    assert wall_clock("cpu")(lambda: time.sleep(0.01)) >= 0.01
