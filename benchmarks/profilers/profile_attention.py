@@ -16,11 +16,12 @@ Arguments:
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import product
 from typing import Any
 
 import torch
 import torch.nn.functional as F
-from profiler import DENSE, Profile, run_profiler
+from profiler import DENSE, Candidate, Profile, run_profiler
 from torch import Tensor
 
 from oasis.attention.diagnostics import attention_statistics
@@ -49,7 +50,7 @@ class AttentionCase:
     heads: int
     d: int
     setting: TimingSetting
-    dense: str
+    dense: str = sdpa.PLAIN
 
 
 def patterns_of_layer(text: str, heads: int) -> tuple[Pattern, ...]:
@@ -101,37 +102,28 @@ def attention_call(case: AttentionCase, name: str, backend: str, patterns: tuple
 def time_attention(
     timings: Profile,
     grids: Iterable[Grid],
-    routings: Sequence[tuple[Pattern, ...]],
+    routed: Sequence[tuple[tuple[Pattern, ...], str]],
     *,
-    heads: int = 12,
-    d: int = 64,
-    backends: Sequence[str] = ("folded",),
+    heads: int,
+    d: int,
     probe: bool = True,
 ) -> Profile:
-    """Time attention on every grid: the fastest dense backend first, then each routing by each of `backends`.
+    """Time attention on every grid: the fastest dense backend first, then each pair of a routing and a backend.
 
     A routing has a pattern for each head. `probe`: also time what measures heads.
     """
     timings.about |= {"heads": heads, "head_dim": d}
-    routed = [(describe_patterns(patterns), backend, patterns) for patterns in routings for backend in backends]
+    others = [(describe_patterns(patterns), backend, patterns) for patterns, backend in routed]
+    others += [(name, "folded", ()) for name in PROBES if probe]
     for grid in grids:
-        case = AttentionCase(grid=grid, heads=heads, d=d, setting=timings.setting, dense=sdpa.PLAIN)
+        case = AttentionCase(grid=grid, heads=heads, d=d, setting=timings.setting)
         call = partial(F.scaled_dot_product_attention, *_random_qkv(case))
         case = replace(case, dense=sdpa.fastest_backend(call, torch.device(timings.setting.device)))
-        candidates: dict[str, tuple[str, str, tuple[Pattern, ...]]] = {
-            DENSE: (DENSE, case.dense, ()),
-            **{f"{label} ({backend})": (label, backend, patterns) for label, backend, patterns in routed},
-            **{name: (name, "folded", ()) for name in PROBES if probe},
-        }
-        timings.time(
-            {name: attention_call(case, *candidate) for name, candidate in candidates.items()},
-            {name: {"subject": label, "backend": backend} for name, (label, backend, _) in candidates.items()},
-            {name: (warm_attention_call, case, *fields) for name, fields in candidates.items()},
-            what="attention",
-            case=str(grid),
-            baseline=DENSE,
-            frames=0,
-        )
+        candidates = [
+            Candidate(attention_call(case, subject, backend, patterns), subject, backend)
+            for subject, backend, patterns in [(DENSE, case.dense, ()), *others]
+        ]
+        timings.time(candidates, what="attention", case=str(grid), frames=0)
     return timings
 
 
@@ -143,18 +135,10 @@ def _random_qkv(case: AttentionCase) -> tuple[Tensor, Tensor, Tensor]:
     return q, k, v
 
 
-def warm_attention_call(
-    case: AttentionCase, name: str, backend: str, patterns: tuple[Pattern, ...]
-) -> Callable[[], Any]:
-    """Return a candidate after a call on a small grid, so that what libraries allocate on first use is not counted."""
-    attention_call(replace(case, grid=Grid(2, 8, 8)), name, backend, patterns)()
-    return attention_call(case, name, backend, patterns)
-
-
-def parse_positive_integers(option: str, text: str) -> list[int]:
+def parse_lengths(text: str) -> list[int]:
     parts = text.split(",") if text else []
     if not all(part.isdecimal() and int(part) > 0 for part in parts):
-        raise ValueError(f"{option} is {text!r}; pass comma-separated positive integers, or an empty string")
+        raise ValueError(f"--frames is {text!r}; pass comma-separated positive integers, or an empty string")
     return [int(part) for part in parts]
 
 
@@ -170,11 +154,12 @@ def profile_attention(
     no_probe: bool,
 ) -> list[str]:
     base = Grid(*parse_sizes("--grid", grid, 3))
-    lengths = [Grid(count, base.h, base.w) for count in parse_positive_integers("--frames", frames)]
+    lengths = [Grid(count, base.h, base.w) for count in parse_lengths(frames)]
     shapes = [Grid(base.t, *parse_sizes("--sizes", text, 2)) for text in sizes.split(",") if text]
     routings = [patterns_of_layer(text, heads) for text in routing or [THIRDS]]
     grids = dict.fromkeys([base, *lengths, *shapes])
-    time_attention(timings, grids, routings, heads=heads, d=d, backends=backend or ["folded"], probe=not no_probe)
+    routed = list(product(routings, backend or ["folded"]))
+    time_attention(timings, grids, routed, heads=heads, d=d, probe=not no_probe)
     lines = []
     for patterns in routings:
         share = sum(attended_pairs(pattern, base) for pattern in patterns) / (heads * attended_pairs(GLOBAL, base))

@@ -12,15 +12,13 @@ Arguments:
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import partial
 
 import torch
-import torch.nn.functional as F
 from estimate_gpu_attention import GRIDS, ROUTINGS
-from profile_attention import AttentionCase, attention_call, describe_patterns, patterns_of_layer
-from profiler import DENSE, Profile, run_profiler
+from profile_attention import AttentionCase, attention_call, describe_patterns, patterns_of_layer, time_attention
+from profiler import Profile, run_profiler
 
-from oasis.attention.kernels import attend, choice, sdpa
+from oasis.attention.kernels import attend, choice
 from oasis.attention.patterns import Pattern, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli.values import parse_sizes
@@ -46,39 +44,23 @@ def errors(cases: Sequence[AttentionCase], routings: Sequence[tuple[Pattern, ...
             yield f"{describe_patterns(routing)} on {case.grid} against torch", choice.relative_error(*outputs)
 
 
-def time_kernels(timings: Profile, case: AttentionCase, routings: Sequence[tuple[Pattern, ...]], flex: bool) -> None:
-    """Time every routing on one grid, with the fastest dense backend as the baseline."""
-    q = torch.zeros(1, case.heads, case.grid.tokens, case.d).to(case.setting.device, getattr(torch, case.setting.dtype))
-    case = replace(case, dense=sdpa.fastest_backend(partial(F.scaled_dot_product_attention, q, q, q), q.device))
-    candidates: list[tuple[str, tuple[Pattern, ...]]] = [(b, r) for r in routings for b in ("triton", "folded")]
-    if flex:
-        candidates += [("flex", tuple(replace(pattern, summary=0) for pattern in routing)) for routing in routings]
-    calls = {DENSE: attention_call(case, DENSE, case.dense, ())}
-    fields = {DENSE: {"subject": DENSE, "backend": case.dense}}
-    for backend, patterns in candidates:
-        subject = describe_patterns(patterns)
-        calls[f"{subject} ({backend})"] = attention_call(case, subject, backend, patterns)
-        fields[f"{subject} ({backend})"] = {"subject": subject, "backend": backend}
-    timings.time(calls, fields, {}, what="attention", case=str(case.grid), baseline=DENSE, frames=0)
-
-
 def profile_kernels(
     timings: Profile, grid: list[str] | None, routing: list[str] | None, heads: int, d: int, no_flex: bool
 ) -> list[str]:
     grids = [Grid(*parse_sizes("--grid", text, 3)) for text in grid or GRIDS]
     routings = [patterns_of_layer(text, heads) for text in routing or ROUTINGS]
-    cases = [
-        AttentionCase(grid=tokens, heads=heads, d=d, setting=timings.setting, dense=sdpa.PLAIN) for tokens in grids
-    ]
+    cases = [AttentionCase(grid=tokens, heads=heads, d=d, setting=timings.setting) for tokens in grids]
     found = {}
     for name, error in errors(cases, routings):
         print(f"{name}: relative error {error:.1e}", flush=True)
         found[name] = error
     if wrong := [name for name, error in found.items() if not error <= choice.TOLERANCE]:
         raise UserError(f"the Triton kernels are WRONG for {'; '.join(wrong)}. Set OASIS_TRITON=0, and report this")
-    timings.about |= {"heads": heads, "head_dim": d}
-    for case in cases:
-        time_kernels(timings, case, routings, flex=not no_flex)
+    routed = [(patterns, backend) for patterns in routings for backend in ("triton", "folded")]
+    if not no_flex:
+        routed += [(tuple(replace(pattern, summary=0) for pattern in patterns), "flex") for patterns in routings]
+    timings.memory = False
+    time_attention(timings, grids, routed, heads=heads, d=d, probe=False)
     return [f"the largest relative error of the Triton kernels is {max(found.values()):.1e}"]
 
 

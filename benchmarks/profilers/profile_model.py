@@ -15,14 +15,14 @@ Arguments:
     --graph            add every network with its steps as CUDA graphs (CUDA only)
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
 from typing import TypeVar
 
 import torch
-from profiler import DENSE, Profile, run_profiler
+from profiler import DENSE, Candidate, Profile, run_profiler
 from torch import Tensor, nn
 
 from oasis.attention.kernels import sdpa
@@ -110,14 +110,9 @@ def build_with_random_weights(build: Callable[[], _Module], setting: TimingSetti
     return module
 
 
-def network_call(
-    network: TimedNetwork, clip: Clip, dense: str = sdpa.PLAIN, model: Oasis | None = None
+def upscaling_call(
+    model: nn.Module, clip: Clip, setting: TimingSetting, dense: str = sdpa.PLAIN
 ) -> Callable[[], Tensor]:
-    """Return a function without arguments that upscales a random clip once."""
-    return upscaling_call(model or build_network(network), clip, network.setting, dense)
-
-
-def upscaling_call(model: nn.Module, clip: Clip, setting: TimingSetting, dense: str) -> Callable[[], Tensor]:
     """Return a function that upscales a random clip once; `dense`: the dense attention backend to prefer.
 
     Folded attention calls it, too.
@@ -143,22 +138,22 @@ def fastest_dense_backend(model: nn.Module, clip: Clip, setting: TimingSetting) 
     return min(times, key=lambda name: times[name].p50)
 
 
-def time_networks(timings: Profile, networks: Mapping[str, TimedNetwork], clips: Iterable[Clip]) -> Profile:
+def time_networks(timings: Profile, networks: Sequence[TimedNetwork], clips: Iterable[Clip]) -> Profile:
     """Time networks on LQ clips, and add a row for each clip and network; the first one is the baseline."""
-    models = {name: build_network(network) for name, network in networks.items()}
-    first = next(iter(models.values()))
+    models = [build_network(network) for network in networks]
     for clip in clips:
-        dense = fastest_dense_backend(first, clip, timings.setting)
-        # A replay of a graph allocates nothing: its memory was taken by the capture.
-        measured = {name: variant for name, variant in networks.items() if "graph" not in variant.forms}
-        timings.time(
-            {name: network_call(variant, clip, dense, models[name]) for name, variant in networks.items()},
-            row_fields(networks, dense),
-            {name: (network_call, variant, clip, dense) for name, variant in measured.items()},
-            what="model",
-            case=case_name(clip),
-            frames=clip[0],
-        )
+        dense = fastest_dense_backend(models[0], clip, timings.setting)
+        candidates = [
+            Candidate(
+                upscaling_call(model, clip, network.setting, dense),
+                subject=network.name,
+                backend=network.backend if network.routing else dense,
+                baseline=networks[0].name,
+                allocates="graph" not in network.forms,  # the capture has taken the memory of a replay
+            )
+            for network, model in zip(networks, models, strict=True)
+        ]
+        timings.time(candidates, what="model", case="x".join(map(str, clip)), frames=clip[0])
     return timings
 
 
@@ -170,34 +165,14 @@ def networks_to_time(
     routings: Sequence[str] | None = None,
     backends: Sequence[str] | None = None,
     forms: Sequence[str] = (),
-) -> dict[str, TimedNetwork]:
-    """Return the model dense, then with every routing by every backend, then all of them in all mixtures of `forms`.
-
-    Each has a name that tells backends apart.
-    """
+) -> list[TimedNetwork]:
+    """Return the model dense, then with every routing by every backend, then each in all mixtures of `forms`."""
     plain = TimedNetwork(model=model, layers=layers, setting=setting)
     pairs = product(routings or [THIRDS], backends or ["folded"])
     networks = [plain, *(replace(plain, routing=routing, backend=backend) for routing, backend in pairs)]
     for form in forms:
         networks += [replace(network, forms=(*network.forms, form)) for network in networks]
-    return {f"{network.name} ({network.backend})": network for network in networks}
-
-
-def case_name(clip: Clip) -> str:
-    """Return a row's case of an LQ clip."""
-    return "x".join(map(str, clip))
-
-
-def row_fields(networks: Mapping[str, TimedNetwork], dense: str) -> dict[str, dict[str, str]]:
-    """Return what the rows of networks say of them; `dense`: the dense attention backend."""
-    return {
-        name: {
-            "subject": network.name,
-            "backend": dense if network.routing is None else network.backend,
-            "baseline": replace(network, routing=None, forms=()).name,
-        }
-        for name, network in networks.items()
-    }
+    return networks
 
 
 def profile_model(

@@ -1,14 +1,11 @@
 """Shared code of the benchmarks: common options, interleaved timing, peak memory and printed results."""
 
-import multiprocessing
 import os
-import re
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
 import pandas as pd
 import torch
@@ -21,10 +18,9 @@ from oasis.core.files.tables import Timing
 from oasis.core.runs.timing import machine
 from oasis.core.runs.timing.results import TOTAL, Timings, TimingSetting
 from oasis.core.runs.timing.rounds import Stopped, StoppingRule, device_clock, measure
+from oasis.profiling.latency import peak_allocation
 from oasis.score.devices import choose_device
 
-Build = tuple[Any, ...]
-"""A function that returns a call, and its arguments, which can be pickled."""
 DENSE = "dense"
 """The name of the baseline."""
 TIMING_OPTIONS = f"""
@@ -40,11 +36,10 @@ TIMING_OPTIONS = f"""
 """
 
 
-def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **values: object) -> int:
+def run_profiler(description: str, run: Callable[..., Sequence[str]], **values: object) -> int:
     """Run a profiler as `run_script` does, with arguments that say how it is timed, and return its exit status.
 
-    `run` gets a `Profile`, to which it adds rows, and its own arguments by name; it returns its findings, or None if it
-    timed nothing.
+    `run` gets a `Profile`, to which it adds rows, and its own arguments by name; it returns its findings.
     """
 
     def run_with_setting(
@@ -65,11 +60,20 @@ def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **v
         number_type = dtype or ("bfloat16" if target_device == "cuda" else "float32")
         setting = TimingSetting(device=target_device, dtype=number_type, rounds=stopping)
         timings = Profile(setting=setting, memory=not no_memory)
-        if (findings := run(timings, **extra)) is not None:
-            print_timings(timings, findings, csv)
+        print_timings(timings, run(timings, **extra), csv)
 
     columns = [column.name for column in fields(Timing)]
     return run_script(description + TIMING_OPTIONS, run_with_setting, columns, **values)
+
+
+class Candidate(NamedTuple):
+    """A call, with the columns of its row. Without `allocates`, it has no peak memory to measure."""
+
+    call: Callable[[], Any]
+    subject: str
+    backend: str
+    baseline: str = DENSE
+    allocates: bool = True
 
 
 @dataclass(kw_only=True)
@@ -82,31 +86,25 @@ class Profile(Timings):
     memory: bool = False
     endings: dict[Stopped, float] = field(default_factory=dict)
 
-    def time(
-        self,
-        calls: Mapping[str, Callable[[], Any]],
-        extra_fields: Mapping[str, Mapping[str, Any]],
-        builds: Mapping[str, Build],
-        **common_fields: Any,
-    ) -> None:
-        """Time calls in turns, the first of them the baseline, and append a row for each.
+    def time(self, candidates: Sequence[Candidate], **columns: Any) -> None:
+        """Time candidates in turns against the first, and append a row for each, with these further columns.
 
-        `extra_fields` are those of the rows of a call by its name, `common_fields` those of all rows. Peak memory is
-        measured of the calls that `builds` knows how to build. The machine before and after, the kernels that ran and
-        the harness's overhead are noted, too.
+        The machine before and after, the kernels that ran and the harness's overhead are noted, too.
         """
-        device, first = self.setting.device, next(iter(calls.values()))
+        device, first = self.setting.device, candidates[0].call
+        named = {f"{candidate.subject} ({candidate.backend})": candidate for candidate in candidates}
+        calls = {name: candidate.call for name, candidate in named.items()}
         self.before = self.before or machine.machine_state(device, first)
-        measurements = measure(calls, self.setting.rounds, device=device)
+        times = measure(calls, self.setting.rounds, device=device)
         self.after = machine.machine_state(device, first)
         overhead = median(device_clock(device)(lambda: None) for _ in range(200))
-        for name, time in measurements.items():
+        for name, (call, subject, backend, baseline, allocates) in named.items():
+            time = times[name]
             self.harness_overhead = max(self.harness_overhead, overhead / time.p50)
             self.endings[time.stopped] = max(time.spread, self.endings.get(time.stopped, 0))
-            self.kernels[name] = self.kernels.get(name) or kernel_names(calls[name], device)
-            measured = self.memory and name in builds
-            peak = peak_memory_mib(*builds[name], device=device, built=calls[name]) if measured else None
-            self.add(time, phase=TOTAL, peak_mib=peak, **extra_fields[name], **common_fields)
+            self.kernels[name] = self.kernels.get(name) or kernel_names(call, device)
+            peak = peak_allocation(call, torch.device(device)) / 2**20 if self.memory and allocates else None
+            self.add(time, subject=subject, backend=backend, baseline=baseline, phase=TOTAL, peak_mib=peak, **columns)
 
     def table(self) -> str:
         """Return the rows as text."""
@@ -173,48 +171,3 @@ def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -
     if csv is not None:
         timings.write(csv)
         print(csv)
-
-
-def peak_memory_mib(
-    build: Callable[..., Callable[[], Any]],
-    *arguments: Any,
-    device: torch.device | str = "cpu",
-    built: Callable[[], Any] | None = None,
-) -> float:
-    """Return the MiB that a call of `build(*arguments)` adds at its highest, beyond weights and inputs.
-
-    On CUDA these are MiB of torch's allocator, by the call that is `built` already if there is one. On the CPU it is
-    the resident memory of a fresh process (Linux), because a used one keeps memory that it freed; `build` and its
-    arguments must be picklable. ValueError if the system does not say it.
-    """
-    if torch.device(device).type == "cuda":
-        return _peak_cuda_mib(built or build(*arguments), device)
-    with ProcessPoolExecutor(1, mp_context=multiprocessing.get_context("forkserver")) as fresh:
-        return fresh.submit(_peak_resident_mib, build, arguments).result()
-
-
-def _peak_resident_mib(build: Callable[..., Callable[[], Any]], arguments: tuple[Any, ...]) -> float:
-    function = build(*arguments)
-    try:
-        Path("/proc/self/clear_refs").write_text("5", encoding="ascii")  # forget the highest so far
-    except OSError as error:
-        raise ValueError(
-            f"measuring peak memory needs a Linux kernel that lets a process reset its peak ({error}); pass --no-memory"
-        ) from error
-    before = _highest_resident_kib()
-    function()
-    return (_highest_resident_kib() - before) / 1024
-
-
-def _highest_resident_kib() -> int:
-    return int(re.findall(r"VmHWM:\s*(\d+) kB", Path("/proc/self/status").read_text(encoding="ascii"))[0])
-
-
-def _peak_cuda_mib(function: Callable[[], Any], device: torch.device | str) -> float:
-    function()  # libraries take their workspaces on the first call
-    torch.cuda.synchronize(device)
-    torch.cuda.reset_peak_memory_stats(device)
-    before = torch.cuda.memory_allocated(device)
-    function()
-    torch.cuda.synchronize(device)
-    return (torch.cuda.max_memory_allocated(device) - before) / 2**20

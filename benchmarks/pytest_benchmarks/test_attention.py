@@ -5,12 +5,11 @@ from profile_attention import PROBES, AttentionCase, attention_call
 from profiler import DENSE
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from oasis.attention.kernels.sdpa import PLAIN
 from oasis.attention.patterns.grid import Grid
 from oasis.core.runs.timing.results import TimingSetting
 from oasis.routing.shares import THIRDS, patterns_by_shares
 
-CASE = AttentionCase(grid=Grid(5, 24, 40), heads=12, d=64, setting=TimingSetting(), dense=PLAIN)
+CASE = AttentionCase(grid=Grid(5, 24, 40), heads=12, d=64, setting=TimingSetting())
 
 
 @pytest.mark.parametrize("name", [DENSE, "routed", *PROBES])

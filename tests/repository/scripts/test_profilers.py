@@ -23,12 +23,12 @@ COMPILED = pytest.mark.skipif("standin_gpu" in sys.modules, reason="the stand-in
 
 def test_attention_has_a_baseline_and_its_rows_come_back(tmp_path: Path) -> None:
     grids = [Grid(2, 8, 8), Grid(4, 8, 8)]
-    routed = [patterns_by_shares("frame=1,global=1", 2)]
+    routed = [(patterns_by_shares("frame=1,global=1", 2), "folded")]
     result = attention.time_attention(Profile(setting=ONCE), grids, routed, heads=2, d=16)
     subjects = ["dense", "1 frame + 1 global", *attention.PROBES]
     assert [(row.subject, row.case) for row in result.rows] == [(s, str(grid)) for grid in grids for s in subjects]
     assert {row.baseline for row in result.rows} == {"dense"} and result.rows[0].ratio == 1
-    assert any("attention" in name for name in result.kernels["dense"])
+    assert any("attention" in name for name in result.kernels["dense (sdpa)"])
     result.write(tmp_path / "rows.csv")
     rows, fingerprint = tables.read_rows(tmp_path / "rows.csv", tables.Timing)
     assert rows == result.rows and fingerprint["kernels"] == result.kernels and fingerprint["harness_overhead"] > 0
@@ -36,12 +36,14 @@ def test_attention_has_a_baseline_and_its_rows_come_back(tmp_path: Path) -> None
 
 
 def test_ordered_tokens_are_a_backend_of_attention_and_of_networks(tmp_path: Path) -> None:
-    routed = [patterns_by_shares("window-2x2=2,frame=1", 3)]
-    small = {"heads": 3, "d": 8, "backends": ["folded", "ordered"]}
+    routed = [(patterns_by_shares("window-2x2=2,frame=1", 3), backend) for backend in ("folded", "ordered")]
+    small = {"heads": 3, "d": 8}
     result = attention.time_attention(Profile(setting=ONCE), [Grid(2, 4, 6)], routed, **small)
     assert [row.backend for row in result.rows][1:3] == ["folded", "ordered"]
     with raises_about("ordered window"):
-        attention.time_attention(Profile(setting=ONCE), [Grid(2, 4, 6)], [patterns_by_shares("frame", 3)], **small)
+        attention.time_attention(
+            Profile(setting=ONCE), [Grid(2, 4, 6)], [(patterns_by_shares("frame", 3), "ordered")], **small
+        )
     network = model.build_network(model.TimedNetwork(model="random-tiny", layers=1, routing=THIRDS, backend="ordered"))
     assert network.dit.backend == "ordered"
 
