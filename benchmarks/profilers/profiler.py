@@ -16,7 +16,7 @@ from oasis.cli.programs import run_script
 from oasis.cli.values import DTYPES
 from oasis.core.files.tables import Timing
 from oasis.core.runs.timing import machine
-from oasis.core.runs.timing.results import TOTAL, Timings, TimingSetting
+from oasis.core.runs.timing.results import Timings, TimingSetting
 from oasis.core.runs.timing.rounds import Stopped, StoppingRule, device_clock, measure
 from oasis.profiling.latency import peak_allocation
 from oasis.score.devices import choose_device
@@ -104,7 +104,7 @@ class Profile(Timings):
             self.endings[time.stopped] = max(time.spread, self.endings.get(time.stopped, 0))
             self.kernels[name] = self.kernels.get(name) or kernel_names(call, device)
             peak = peak_allocation(call, torch.device(device)) / 2**20 if self.memory and allocates else None
-            self.add(time, subject=subject, backend=backend, baseline=baseline, phase=TOTAL, peak_mib=peak, **columns)
+            self.add(time, subject=subject, backend=backend, baseline=baseline, peak_mib=peak, **columns)
 
     def table(self) -> str:
         """Return the rows as text."""

@@ -109,10 +109,11 @@ def watched() -> Iterator[_Watch]:
 
 
 @contextlib.contextmanager
-def redirected(device: torch.device, mode: type[Redirection] = Redirection) -> Iterator[None]:
+def redirected(device: torch.device) -> Iterator[None]:
     """Send tensors that a block moves to CUDA, or creates there, to `device` instead."""
     ignored = dict.fromkeys(("set_device", "synchronize"), _do_nothing)
-    with patched(torch.cuda, ignored), beside_the_mode(is_cpu=device.type == "cpu"), function_mode(mode, device):
+    is_cpu = device.type == "cpu"
+    with patched(torch.cuda, ignored), beside_the_mode(is_cpu=is_cpu), function_mode(Redirection, device):
         yield
 
 

@@ -17,7 +17,6 @@ from .imports import after_import
 from .reports import report
 
 TOPIC = "models"
-OLDEST_PYTHON, OLDEST_TORCH = MODULES
 FLOORS = (
     f"time and parameters need {MODULES}; FLOPs, GPU estimates, heads and routing need {OPERATORS}; `oasis bench` "
     "scores the outputs of any environment"

@@ -40,13 +40,11 @@ Styles = Mapping[str, Mapping[str, Any]]
 
 
 @matplotlib.rc_context(STYLE)
-def interval_dots(
-    rows: pd.DataFrame, *, title: str = "", styles: Styles | None = None, zero: bool = True, **settings: Any
-) -> Figure:
+def interval_dots(rows: pd.DataFrame, *, title: str = "", zero: bool = True, **settings: Any) -> Figure:
     """Draw each `row` as a point at its `value` with an error bar, top to bottom; `zero` adds a line at 0."""
     labels = list(dict.fromkeys(rows["row"]))
     figure, panels = _make_panels(_column(rows, "panel"), 0.25 * len(labels) + 0.4, title, sharey=True)
-    for panel, part, style, offset in _series(rows, styles):
+    for panel, part, style, offset in _series(rows, None):
         y = part["row"].map(labels.index) + 0.5 * offset
         panels[panel].hlines(y, part["low"], part["high"], color=style["color"], linewidth=1.2)
         panels[panel].plot(part["value"], y, **(style | {"linestyle": ""}))

@@ -1,7 +1,6 @@
 """Record the context of a timing: the hardware, its clock rates and its throttling."""
 
 import contextlib
-import functools
 import os
 import platform
 import re
@@ -34,11 +33,8 @@ class MachineState:
     slowdowns: int | None
 
 
-def machine_state(device: torch.device | str, load: Callable[[], Any] | None = None) -> MachineState:
-    """Return the machine's state.
-
-    An idle GPU lowers its clocks, so they are read while it repeats `load`, by default a matrix product.
-    """
+def machine_state(device: torch.device | str, load: Callable[[], Any]) -> MachineState:
+    """Return the machine's state. An idle GPU lowers its clocks, so they are read while it repeats `load`."""
     if torch.device(device).type != "cuda":
         clock = None
         with contextlib.suppress(AttributeError, NotImplementedError, OSError, RuntimeError):  # as on Apple silicon
@@ -47,9 +43,6 @@ def machine_state(device: torch.device | str, load: Callable[[], Any] | None = N
         counts = [int(path.read_text(encoding="ascii")) for path in paths]
         clocks_mhz = round(clock.current, 1) if clock else None
         return MachineState(clocks_mhz=clocks_mhz, slowdowns=sum(counts) if counts else None)
-    if load is None:
-        matrix = torch.ones(2048, 2048, device=device)
-        load = functools.partial(torch.mm, matrix, matrix)
     device = torch.empty(0, device=device).device  # with its index, which another thread does not inherit
     start = time.perf_counter()
     _keep_busy(device, load, lambda: time.perf_counter() - start > _LOAD_SECONDS)

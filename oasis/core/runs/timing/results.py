@@ -10,7 +10,7 @@ import torch
 from oasis.core.files import tables
 from oasis.core.files.tables import Timing
 from oasis.core.runs.timing.machine import MachineState, machine_record, machine_state
-from oasis.core.runs.timing.rounds import Clock, Measurement, StoppingRule, measure
+from oasis.core.runs.timing.rounds import Measurement, StoppingRule, measure
 from oasis.errors import UserError
 
 TOTAL = "total"
@@ -43,20 +43,20 @@ class Timings:
     before: MachineState | None = None
     after: MachineState | None = None
 
-    def add(self, measurement: Measurement, **row_fields: Any) -> Timing:
-        """Append the row of a measurement and return it; `row_fields` are the other fields of Timing."""
+    def add(self, measurement: Measurement, **row_fields: Any) -> None:
+        """Append the row of a measurement; `row_fields` are the other fields of Timing."""
         device = "cuda" if self.setting.device != "cpu" else "cpu"
         if measurement.ratio is None:
-            raise UserError(f"{row_fields['subject']}: the baseline has no phase {row_fields['phase']}")
+            raise UserError(f"{row_fields['subject']}: the baseline took no measurable time")
         row = Timing(
             **{name: getattr(measurement, name) for name in ("p20", "p50", "p80", "ratio", "rounds")},
+            phase=TOTAL,
             dtype=self.setting.dtype,
             device=device,  # type: ignore[arg-type]
             cache="warm",
             **row_fields,
         )
         self.rows.append(row)
-        return row
 
     def write(self, path: Path) -> None:
         """Write the rows, with the machine's record as their fingerprint."""
@@ -67,20 +67,15 @@ class Timings:
 
 
 def time_functions(
-    calls: Mapping[str, Callable[[], Any]],
-    rounds: int | StoppingRule,
-    device: str,
-    *,
-    clock: Clock | None = None,
-    **row: Any,
+    calls: Mapping[str, Callable[[], Any]], rounds: int | StoppingRule, device: str, **row: Any
 ) -> Timings:
     """Time functions in rounds, the first one the baseline; return a row for each, with the fields `row` in all."""
     baseline = next(iter(calls))
     timings = Timings(setting=TimingSetting(device=device, rounds=rounds))
     with torch.inference_mode():
         timings.before = machine_state(device, calls[baseline])
-        measurements = measure(calls, rounds, device=device, clock=clock)
+        measurements = measure(calls, rounds, device=device)
         timings.after = machine_state(device, calls[baseline])
     for name, measurement in measurements.items():
-        timings.add(measurement, subject=name, phase=TOTAL, baseline=baseline, peak_mib=None, **row)
+        timings.add(measurement, subject=name, baseline=baseline, peak_mib=None, **row)
     return timings
