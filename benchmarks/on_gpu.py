@@ -1,7 +1,7 @@
 """Run the GPU tests and all GPU benchmarks, the most informative first.
 
 Finished steps are skipped, so the same command resumes, and the work can be split into runs of ten minutes. It needs
-neither the internet nor tox. `--dry-run` shows the plan on any machine, and the packages to bring to an offline one.
+neither the internet nor tox. `--dry-run` shows the plan on any machine.
 
 Arguments:
     --out OUT=reports/results/timings  folder for results and logs
@@ -9,7 +9,6 @@ Arguments:
     --dry-run       show the plan without running it
 """
 
-import importlib.util
 import os
 import re
 import signal
@@ -25,31 +24,6 @@ from oasis.cli.programs import run_script
 HERE = Path(__file__).resolve().parent
 ROUNDS = 10
 GPU_MARK = re.compile(r'(?<!")pytest\.mark\.gpu')
-PACKAGES = {
-    "pandas": "pandas",
-    "yaml": "pyyaml",
-    "psutil": "psutil",
-    "tqdm": "tqdm",
-    "packaging": "packaging",
-    "scipy": "scipy",
-    "matplotlib": "matplotlib",
-    "jinja2": "jinja2",
-    "tensorboard": "tensorboard",
-    "einops": "einops",
-    "jaxtyping": "jaxtyping wadler-lindig",
-    "safetensors": "safetensors",
-    "cv2": "opencv-python-headless",
-    "pytest": "pytest pluggy iniconfig pygments",
-    "hypothesis": "hypothesis sortedcontainers",
-    "diffusers": "diffusers",
-    "av": "av",
-    "imageio_ffmpeg": "imageio-ffmpeg",
-    "seaborn": "seaborn",
-    "skimage": "scikit-image",
-    "onnx": "onnx",
-    "pytest_benchmark": "pytest-benchmark py-cpuinfo",
-}
-"""What the steps import beside torch with torchvision, by module."""
 
 
 class Step(NamedTuple):
@@ -176,18 +150,13 @@ def log_path(out: Path, step: Step) -> Path:
 
 
 def plan_lines(out: Path) -> Iterator[str]:
-    """Yield the steps with their limits, and what to carry."""
+    """Yield the steps with their limits, and which weights they need."""
     for number, step in enumerate(STEPS, 1):
         state = "done" if step.path(out).exists() else f"at most {step.limit} s"
         arguments = (word or repr(word) for word in step.command if not word.startswith("tests/"))
         yield f"{number:2}. {step.file:28} {state:14} {' '.join(arguments)}"
     yield "\nFor the ESTIMATED time of one call, run `oasis flops --model wan-1.3b --gpu h100`."
-    missing = [names for module, names in PACKAGES.items() if importlib.util.find_spec(module) is None]
-    yield (
-        "\nOn a machine without a package index, bring wheels of the missing packages; if you bring av, do not copy "
-        f"reports/:\n  {' '.join(PACKAGES.values())}\nMissing here: {' '.join(missing) or 'none'}\nTraining and "
-        "the analysis read their weights (`oasis fetch vgg16 basicvsr-reds4`) from the folder that OASIS_WEIGHTS names."
-    )
+    yield "Training and the analysis need the weights of `oasis fetch vgg16 basicvsr-reds4`, in $OASIS_WEIGHTS if set."
 
 
 if __name__ == "__main__":
