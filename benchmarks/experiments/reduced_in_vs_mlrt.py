@@ -168,13 +168,10 @@ def main() -> None:
     parser.add_argument("--out", type=Path, help="the table to write; by default the one in reports/redundancy")
     args = parser.parse_args()
     if args.tensorrt:
-        name, table = (
-            "tensorrt.csv",
-            pd.DataFrame([build_engines(run, args.python, args.tensorrt) for run in args.runs]),
-        )
+        table = pd.DataFrame([build_engines(run, args.python, args.tensorrt) for run in args.runs])
     else:
-        name, table = "runtimes.csv", pd.DataFrame([compare(run, args.python) for run in args.runs])
-    files.write_csv(args.out or STORED / name, table, 4)
+        table = pd.DataFrame([compare(run, args.python) for run in args.runs])
+    files.write_csv(args.out or STORED / ("tensorrt.csv" if args.tensorrt else "runtimes.csv"), table, 4)
     print(table.to_string())
 
 

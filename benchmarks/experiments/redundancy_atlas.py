@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import matplotlib
 import pandas as pd
-from jinja2 import Environment, StrictUndefined
+from jinja2 import StrictUndefined, Template
 from matplotlib.figure import Figure
 
 import oasis
@@ -165,42 +165,24 @@ def context_row(profile: pd.DataFrame) -> dict[str, float]:
     )
 
 
-def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
-    """Return the atlas's rows of Vid4, and those of VideoLQ, whose clips are numbered and have no ground truth."""
-    clips = pd.read_csv(stored / "key_frames.csv", dtype={"clip": str})
-    is_videolq = clips["clip"].str.fullmatch(r"\d{3}") & clips["original_psnr"].isna()
-    return clips[clips["clip"].isin(("calendar", "city", "foliage", "walk"))], clips[is_videolq]
-
-
 def page_text(stored: Path) -> str:
     """Return reports/redundancy.md."""
     rows, records = read(stored)
-    template = Path(__file__).with_suffix(".md.j2").read_text(encoding="utf-8")
-    environment = Environment(
-        undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
+    text = Path(__file__).with_suffix(".md.j2").read_text(encoding="utf-8")
+    template = Template(
+        text, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
     )
-    names = (
-        "head_importance",
-        "cost",
-        "nncf",
-        "runtimes",
-        "temporal",
-        "branches",
-        "tensorrt",
-        "self_distance_verdicts",
-    )
-    tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
-    tables["artefacts"] = pd.read_csv(stored / "artefacts.csv", dtype={"clip": str})
-    vid4, videolq = key_frame_rows(stored)
+    tables = {path.stem: pd.read_csv(path, dtype={"clip": str}) for path in stored.glob("*.csv")}
+    clips = tables["key_frames"]
     speeds = tables["nncf"].pivot(index="network", columns="method", values="speed")
-    return environment.from_string(template).render(
+    return template.render(
         networks={name: table_row(name, rows[rows["network"] == name], records[name]) for name in records},
         compared={axis: selections(rows, axis, 0.25) for axis in ("channels", "blocks")},
         contexts={name: context_row(profile) for name, profile in tables["temporal"].groupby("network")},
         against_nncf=statistics.geometric_mean(speeds["oasis"] / speeds["nncf"]),
         titles={name: entry.title for name, entry in NETWORKS.items()},
-        vid4=vid4,
-        videolq=videolq,
+        vid4=clips[clips["clip"].isin(("calendar", "city", "foliage", "walk"))],
+        videolq=clips[clips["clip"].str.fullmatch(r"\d{3}") & clips["original_psnr"].isna()],
         smaller=variant_means(stored).to_dict("index"),
         **tables,
     )
@@ -210,10 +192,8 @@ def write_page(reports: Path) -> None:
     """Write the page and its figures from the stored rows."""
     stored = reports / "redundancy"
     files.write_text(reports / "redundancy.md", page_text(stored))
-    rows, records = read(stored)
-    pages = {"atlas": draw(rows, records), "video": draw_video(stored)}
-    for name, page in pages.items():
-        plotting.save_figure(page, stored / f"{name}.png")
+    plotting.save_figure(draw(*read(stored)), stored / "atlas.png")
+    plotting.save_figure(draw_video(stored), stored / "video.png")
 
 
 def main() -> None:

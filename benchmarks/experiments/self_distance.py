@@ -65,12 +65,12 @@ KEY_FRAME_TOLERANCES = (0.5, 1.0, 2.0, 4.0, 16.0)
 Outputs = dict[str, Tensor]
 
 
-def cached(path: Path, compute: Callable[[], Outputs]) -> Outputs:
+def cached(path: Path, compute: Callable[..., Outputs], *arguments: object) -> Outputs:
     if not path.exists():
         print(path, flush=True)
         path.parent.mkdir(parents=True, exist_ok=True)
         with files.replacing_file(path) as temporary:
-            save_file({name: tensor.contiguous() for name, tensor in compute().items()}, temporary)
+            save_file({name: tensor.contiguous() for name, tensor in compute(*arguments).items()}, temporary)
     return load_file(path)
 
 
@@ -91,10 +91,8 @@ def read(path: Path, degradation: str, work: Path, start: int = 0) -> Sample:
     return Sample(name, stored["lq"], stored["gt"])
 
 
-def outputs_of(
-    name: str, calibration: Sequence[Sample], clips: Sequence[Sample], work: Path
-) -> Iterator[tuple[str, Outputs]]:
-    """Yield the outputs of the original, of the original for flipped input, and of every variant."""
+def outputs_of(name: str, calibration: Sequence[Sample], clips: Sequence[Sample], work: Path) -> dict[str, Outputs]:
+    """Return the outputs of the original, of the original for flipped input, and of every variant."""
     model = oasis.load_model(name).model
     small = [replace(clip.part(slice(LENGTH)), gt=None) for clip in calibration]
     network = OriginalModel(model, small, Options(degradation="standard", runtime="openvino"))
@@ -118,22 +116,16 @@ def outputs_of(
             outputs[clip.name], outputs[f"{clip.name}/computed"] = upscaled
         return outputs
 
-    yield (
-        "original",
-        cached(work / "original", lambda: run(model, KEY_FRAME_LENGTH if is_frame_wise(model) else LENGTH)),
-    )
-    yield "flipped", cached(work / "flipped", lambda: run(model, flip=(3,)))
+    results = {
+        "original": cached(work / "original", run, model, KEY_FRAME_LENGTH if is_frame_wise(model) else LENGTH),
+        "flipped": cached(work / "flipped", run, model, LENGTH, (3,)),
+    }
     for tolerance in KEY_FRAME_TOLERANCES if is_frame_wise(model) else ():
-        yield (
-            f"frames {tolerance:g}",
-            cached(work / f"frames-{100 * tolerance:.0f}", functools.partial(with_key_frames, tolerance)),
-        )
+        results[f"frames {tolerance:g}"] = cached(work / f"frames-{100 * tolerance:.0f}", with_key_frames, tolerance)
     for axis, shares in SHARES.items():
         for share in shares:
-            yield (
-                f"{axis} {share:g}",
-                cached(work / f"{axis}-{100 * share:.0f}", functools.partial(reduced, axis, share)),
-            )
+            results[f"{axis} {share:g}"] = cached(work / f"{axis}-{100 * share:.0f}", reduced, axis, share)
+    return results
 
 
 def shifted(frames: Frames, pixels: float) -> Frames:
@@ -210,7 +202,7 @@ def rows_of(clip: Sample, outputs: dict[str, Outputs], lpips: self_distance.Dist
 def rows_of_network(
     name: str, degradation: str, tuning: list[Sample], judging: list[Sample], work: Path
 ) -> Iterator[dict[str, Any]]:
-    outputs = dict(outputs_of(name, tuning[:2], tuning[2:] + judging, work / f"{name}-{degradation}"))
+    outputs = outputs_of(name, tuning[:2], tuning[2:] + judging, work / f"{name}-{degradation}")
     with shelve.open(str(work / "lpips")) as store:
         lpips = stored_lpips(store)
         for split, clip in [("tuning", clip) for clip in tuning[2:]] + [("judging", clip) for clip in judging]:

@@ -7,18 +7,15 @@ Arguments:
     --metrics NAMES    metrics, separated by commas (default: five expensive ones)
     --height N         the rows of the frames, which are 16:9
     --seconds N=5      stop scoring further frames after this time; the median is reported
-    --side ours|pyiqa  measure one metric in this process, and print the result as JSON
     --csv OUT.csv      also write the rows to this file
 """
 
 import itertools
-import json
-import os
+import multiprocessing
 import statistics
-import subprocess
-import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from unittest import mock
 
@@ -29,7 +26,7 @@ from PIL import Image
 from result_rows import KEEPING_MEMORY, append_rows, software_and_cores
 
 from oasis.cli.programs import run_script
-from oasis.core.runs import allocator, limits
+from oasis.core.runs import allocator, limits, with_variables
 from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights
 from oasis.errors import UserError
@@ -91,6 +88,8 @@ def measure(clip: Path, name: str, side: str, seconds: int, height: int) -> dict
     if not result.series:
         raise UserError(f"{name} scores whole clips; choose a metric of frames or of pairs of frames")
     return {
+        "metric": name,
+        "side": side,
         "size": f"{width}x{height}",
         "frames": len(times),
         "seconds": round(statistics.median(times), 3),
@@ -101,29 +100,18 @@ def measure(clip: Path, name: str, side: str, seconds: int, height: int) -> dict
 
 
 def measure_in_process(clip: Path, name: str, side: str, seconds: int, height: int) -> dict[str, object]:
-    environment = os.environ | {"OMP_NUM_THREADS": "1", "GLIBC_TUNABLES": ""}
-    if side == "pyiqa":
-        environment |= KEEPING_MEMORY
-    command = [sys.executable, __file__, str(clip), "--metrics", name, "--side", side, "--seconds", str(seconds)]
-    command += ["--height", str(height)]
-    process = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
-    if process.returncode:
-        raise UserError(f"{name} could not be measured ({side})")
-    return {"metric": name, "side": side, **json.loads(process.stdout.splitlines()[-1])}
+    variables = {"OMP_NUM_THREADS": "1", "GLIBC_TUNABLES": ""} | (KEEPING_MEMORY if side == "pyiqa" else {})
+    with with_variables(variables), ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        return process.submit(measure, clip, name, side, seconds, height).result()
 
 
-def profile_metrics(
-    clip: Path, metrics: str | None, height: int | None, seconds: int, side: str | None, csv: Path | None
-) -> None:
+def profile_metrics(clip: Path, metrics: str | None, height: int | None, seconds: int, csv: Path | None) -> None:
     names = registry.parse_names(metrics) if metrics else DEFAULT_METRICS
     heights = {name: height or (720 if registry.find(name).needs_gt else 1440) for name in names}
-    if side:
-        print(json.dumps(measure(clip, names[0], side, seconds, heights[names[0]])))
-        return
     rows = []
     for name in names:
         sides = ("ours", "pyiqa") if name in IN_PYIQA else ("ours",)
-        rows += [measure_in_process(clip, name, one, seconds, heights[name]) for one in sides]
+        rows += [measure_in_process(clip, name, side, seconds, heights[name]) for side in sides]
     table = pd.DataFrame(rows)
     print(table.to_string(index=False))
     append_rows(csv, table.assign(**software_and_cores("torch", "pyiqa")))

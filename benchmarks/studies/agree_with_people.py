@@ -28,11 +28,10 @@ import yaml
 
 from oasis.cli.programs import run_script
 from oasis.core import files
-from oasis.core.files import tables
 from oasis.data import weights
 from oasis.score import intervals
 
-LOWER_IS_BETTER = {"butteraugli", "pieapp", "lpips-alex", "lpips-vgg", "dists", "brisque", "niqe"}
+LOWER_IS_BETTER = {"lpips-alex", "lpips-vgg", "dists", "brisque", "niqe"}
 """Columns whose low values are good."""
 METRIC_COLUMNS = {
     "psnr@y": ("psnr-y", "libvmaf's PSNR of the video's own luma"),
@@ -46,8 +45,6 @@ METRIC_COLUMNS = {
     "musiq@pyiqa": ("musiq", ""),
 }
 """The column for each of our metrics, and a note if its definition differs from ours."""
-OTHER_COLUMNS = ("pieapp", "dover_technical", "dover", "fastervqa", "clipiqa+", "vmaf", "qalign")
-"""Further columns to print, which are not known to equal any of our metrics."""
 TITLES = {
     "source": "the original",
     "seedvr2": "SeedVR2",
@@ -118,32 +115,25 @@ def compare_with_viewers(file: Path | None, write: bool) -> None:
     ratings = json.loads((file or weights.find_weights("ratings")).read_text(encoding="utf-8"))
     video_pairs = pairs_from_one_input(ratings)
     apart = sum(pair.apart for pair in video_pairs)
-    print("\n".join(tables.align_columns(_rows_of_agreement(video_pairs))))
+    print(_table_of_agreement(video_pairs).to_string(float_format="%.3g"))
     print(
         f"Agreement is over the {apart} pairs that viewers rate differently; {len(video_pairs) - apart} other pairs "
         "are rated alike. Random guessing scores 50 %."
     )
-    print(f"good methods: {', '.join(TITLES[name] for name in GOOD)}")
+    print(f"{len(pairs_of_good_upscalers(video_pairs))} pairs are among {', '.join(TITLES[name] for name in GOOD)}")
     mos = _mean_opinions(ratings)
     print("\n".join(["", "mean opinion scores, 1 to 5:", *(f"  {name}: {score}" for name, score in mos.items())]))
     if write:
         _write_numbers(video_pairs, mos, sources=len({video["source"] for video in ratings}))
 
 
-def _rows_of_agreement(pairs: list[Pair]) -> list[tuple[str, ...]]:
-    """Return a header and a row for each column of the ratings, the one that agrees most first."""
-    good_count = len(pairs_of_good_upscalers(pairs))
-    metric_by_column = {column: name for name, (column, _) in METRIC_COLUMNS.items()}
-    agreements = {column: agreement(pairs, column) for column in (*metric_by_column, *OTHER_COLUMNS)}
-    rows: list[tuple[str, ...]] = [
-        ("column", "our metric", "agrees with viewers", "among good methods", "median difference of pairs rated alike")
-    ]
-    for column, agreed in sorted(agreements.items(), key=lambda item: -item[1]["share"]):
+def _table_of_agreement(pairs: list[Pair]) -> pd.DataFrame:
+    """Return a row for each of our metrics, the one that agrees most first."""
+    rows = {}
+    for name, (column, _) in METRIC_COLUMNS.items():
         alike = np.median([abs(pair.one[column] - pair.two[column]) for pair in pairs if not pair.apart])
-        share = f"{agreed['share']:.1%} ({agreed['low']:.0%} to {agreed['high']:.0%})"
-        among_good = f"{agreed['among_good']} of {good_count}"
-        rows.append((column, metric_by_column.get(column, "-"), share, among_good, f"{alike:.3g}"))
-    return rows
+        rows[name] = agreement(pairs, column) | {"median difference of pairs rated alike": alike}
+    return pd.DataFrame.from_dict(rows, orient="index").sort_values("share", ascending=False)
 
 
 def _mean_opinions(ratings: list[dict[str, Any]]) -> dict[str, intervals.Mean]:

@@ -133,8 +133,7 @@ def write_report(generated: Path | None, out: Path, workers: int) -> None:
         files.write_csv(rows_path, rows.sort_values(KEYS))
     rows = pd.read_csv(rows_path, keep_default_na=False)
     files.write_text(out / "noise.md", page_text(rows))
-    with files.replacing_file(out / "noise.png") as temporary:
-        temporary.write_bytes(plotting.render_figure(draw_distances(rows), "png"))
+    plotting.save_figure(draw_distances(rows), out / "noise.png")
     print(out / "noise.md")
 
 
@@ -155,15 +154,11 @@ def compare_runs(case: str, generated: Path, workers: int) -> pd.DataFrame:
     for one, other in itertools.combinations(runs, 2):
         mse = np.square(runs[one].frames.astype(np.float32) - runs[other].frames).mean()
         psnr = psnr_from_mse(float(mse), data_range=255)
-        rows.append([case, one, other, "", psnr, *_distances(runs[one].sketch, runs[other].sketch)])
+        rows.append([case, one, other, "", psnr, *log_distances(runs[one].sketch, runs[other].sketch)])
     for one, other in itertools.permutations(runs, 2):
         for fault, sketch in runs[one].faulty.items():
-            rows.append([case, one, other, fault, np.nan, *_distances(sketch, runs[other].sketch)])
+            rows.append([case, one, other, fault, np.nan, *log_distances(sketch, runs[other].sketch)])
     return pd.DataFrame(rows, columns=[*KEYS, "psnr", *DISTANCE_KINDS])
-
-
-def _distances(one: Sketch, other: Sketch) -> list[float]:
-    return log_distances(one, other).tolist()
 
 
 class Prompt:

@@ -91,24 +91,22 @@ def _table_lines(recovered: list[Recovered]) -> Iterator[str]:
     )
     header = ["Method", "Dataset", "Reported", "Protocol found", "Measured"]
     header += ["Coincidence", "Other matches", "Controls matched"]
-    yield markdown_table(header, _table_rows(recovered), "lllllr")
+    yield markdown_table(header, (_table_row(*recovery) for recovery in recovered), "lllllr")
 
 
-def _table_rows(recovered: list[Recovered]) -> Iterator[list[str]]:
-    for recovery in recovered:
-        row, finding = recovery.row, recovery.finding
-        chosen = finding.fitting[0] if finding.explained else finding.nearest
-        names = ", ".join(f"`{name}`" for name in chosen.measures)
-        yield [
-            row.method,
-            row.dataset,
-            " / ".join(row.values.values()),
-            names if finding.explained else f"none; nearest is {names}",
-            " / ".join(f"{value:.4f}" for value in chosen.values),
-            f"{100 * finding.false_match_rate:.1f} %" if finding.explained else "-",
-            str(len(finding.fitting) - 1 if finding.explained else 0),
-            f"{recovery.wrong} of {recovery.tried}",
-        ]
+def _table_row(row: ReportedRow, finding: Finding, wrong: int, tried: int) -> list[str]:
+    chosen = finding.fitting[0] if finding.explained else finding.nearest
+    names = ", ".join(f"`{name}`" for name in chosen.measures)
+    return [
+        row.method,
+        row.dataset,
+        " / ".join(row.values.values()),
+        names if finding.explained else f"none; nearest is {names}",
+        " / ".join(f"{value:.4f}" for value in chosen.values),
+        f"{100 * finding.false_match_rate:.1f} %" if finding.explained else "-",
+        str(len(finding.fitting) - 1 if finding.explained else 0),
+        f"{wrong} of {tried}",
+    ]
 
 
 if __name__ == "__main__":
