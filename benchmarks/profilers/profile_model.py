@@ -17,9 +17,7 @@ Arguments:
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from itertools import product
-from typing import TypeVar
 
 import torch
 from profiler import DENSE, Candidate, Profile, run_profiler
@@ -31,8 +29,9 @@ from oasis.cli.values import parse_sizes
 from oasis.core.runs.timing.results import TimingSetting
 from oasis.core.runs.timing.rounds import measure
 from oasis.model import cuda_graphs, fp8
+from oasis.model.configs import OasisConfig
 from oasis.model.loading import find_config, load_model, route
-from oasis.model.oasis import Oasis
+from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.sequence_parallel import set_attention_backend
 from oasis.routing.shares import THIRDS, read_or_build_table
 
@@ -40,7 +39,6 @@ Clip = tuple[int, int, int]
 """Frames, rows and columns of an LQ clip."""
 FORMS = {"fp8": "fp8", "compile": "compiled", "graph": "graph"}
 """By option: linear layers in fp8, blocks compiled by torch, steps replayed as CUDA graphs."""
-_Module = TypeVar("_Module", bound=nn.Module)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,9 +68,7 @@ def build_network(network: TimedNetwork) -> Oasis:
     config = find_config(network.model) if network.model.startswith("random-") else None
     if config is not None:
         dit = replace(config.dit, layers=network.layers or config.dit.layers)
-        build = partial(Oasis, replace(config, name=network.model, dit=dit))
-        model = build_with_random_weights(build, network.setting)
-        model.fold_constants()
+        model = with_random_weights(replace(config, name=network.model, dit=dit), network.setting)
     elif network.layers is None:
         model, weights_sha256, _ = load_model(network.model)
         model.to(network.setting.device, getattr(torch, network.setting.dtype))
@@ -93,21 +89,21 @@ def build_network(network: TimedNetwork) -> Oasis:
     return cuda_graphs.capture_graphs(model) if "graph" in network.forms else model
 
 
-def build_with_random_weights(build: Callable[[], _Module], setting: TimingSetting) -> _Module:
-    """Build a module for inference with random weights, straight on the device and in its dtype.
+def with_random_weights(config: OasisConfig, setting: TimingSetting) -> Oasis:
+    """Build a network for inference with random weights, straight on the device and in its dtype.
 
     No weight passes through the memory of the host. Values are small enough that activations stay finite.
     """
-    with torch.device("meta"):
-        module = build().to(getattr(torch, setting.dtype))
-    module.to_empty(device=setting.device).eval().requires_grad_(False)
+    model = network_without_values(config).to(getattr(torch, setting.dtype))
+    model.to_empty(device=setting.device).eval().requires_grad_(False)
     generator = torch.Generator(setting.device).manual_seed(0)
-    for tensor in module.state_dict().values():
+    for tensor in model.state_dict().values():
         if tensor.ndim > 1:
             tensor.normal_(std=tensor[0].numel() ** -0.5, generator=generator)
         else:
             tensor.normal_(mean=0.5, std=0.1, generator=generator)
-    return module
+    model.fold_constants()
+    return model
 
 
 def upscaling_call(
