@@ -147,7 +147,7 @@ def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -
         precision = (
             f"are precise to {spread:.1%} or better (95 % confidence intervals)"
             if spread < float("inf")
-            else "come from a single call, so their precision is unknown"
+            else "come from too few rounds to know their precision"
         )
         print(f"rounds ended by {reason}: the medians {precision}")
     print(f"the harness overhead is {timings.harness_overhead:.4%} of the shortest time")
