@@ -13,7 +13,7 @@ from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
-from oasis.benchmark.methods.protocol import DEFAULTS, InferenceProtocol
+from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.scores import CheckedScores, uncorrected
 from oasis.benchmark.store import legacy
@@ -113,7 +113,7 @@ def _has_protocol(stored: dict, method: Method, clip: BenchClip) -> bool:
     if "protocol" in stored:
         return stored["protocol"] == asdict(method.protocol) and method.device.startswith(stored["device"])
     # Versions that recorded no protocol gave user code whole clips, in 8 bits.
-    is_default = method.summary.is_user_code and method.overrides == DEFAULTS and method.protocol.tiling is None
+    is_default = method.summary.is_user_code and method.overrides == Overrides() and method.protocol.tiling is None
     return is_default and not has_high_bit_depth(clip.lq)
 
 

@@ -54,7 +54,7 @@ def kind_of(entry: MethodEntry) -> SourceKind:
 
 
 def load(
-    entry: MethodEntry, routing: Routing | None, request: BenchRequest, heads: Path, store: ResultStore | None
+    entry: MethodEntry, routing: Routing | None, request: BenchRequest, heads: Path, store: ResultStore
 ) -> list[Method]:
     """Return the method of an entry whose placeholders are filled, with one routing. "oasis" gives two."""
     kind, source, title, device = kind_of(entry), entry.source, entry.title, request.chosen_device

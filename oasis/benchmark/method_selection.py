@@ -66,7 +66,7 @@ def with_all_methods(request: BenchRequest) -> BenchRequest:
     return replace(request, methods=tuple(methods), study_heads=request.study_heads or request.studies_heads)
 
 
-def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None = None) -> dict[Method, Variant]:
+def choose_methods(request: BenchRequest, heads: Path, store: ResultStore) -> dict[Method, Variant]:
     """Return the rows of a request in its order. User code is loaded and tried; networks are not yet.
 
     Args:
@@ -119,7 +119,7 @@ def _in_setting(entry: MethodEntry, setting: vary.Setting) -> MethodEntry:
 class _Builder:
     request: BenchRequest
     heads: Path
-    store: ResultStore | None
+    store: ResultStore
     routings: RoutingReader = field(default_factory=RoutingReader)
 
     def asked_rows(self, index: int, entry: MethodEntry) -> dict[Method, Variant]:

@@ -6,13 +6,14 @@ from oasis.benchmark.entries import MethodEntry
 from oasis.benchmark.method_selection import choose_methods, with_all_methods
 from oasis.benchmark.methods.cost_clip import CostClip
 from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.store.store import ResultStore
 from oasis.profiling.record import COST_SIZE
 
 
 def method_of(source, title="mine", *, version=None, **options):
     """Return the first row of a method. `options` are those of the request."""
     request = BenchRequest(methods=[MethodEntry.of(source, title=title, version=version)], **options)
-    return next(iter(choose_methods(with_all_methods(request), Path("heads"))))
+    return next(iter(choose_methods(with_all_methods(request), Path("heads"), ResultStore(Path()))))
 
 
 def use_cost_size(patch, default):

@@ -76,8 +76,7 @@ class CommandMethod(Method):
     given_routing: Routing | None = None
     """The value of --routing."""
 
-    def __init__(self, name: str, title: str, command: str | ScriptSpec, results: ResultStore | None = None) -> None:
-        spec = ScriptSpec(command) if isinstance(command, str) else command
+    def __init__(self, name: str, title: str, spec: ScriptSpec, results: ResultStore) -> None:
         self.script = Script(spec)
         super().__init__(name or file_name(title or self.script.title), title or self.script.title)
         if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
@@ -85,7 +84,7 @@ class CommandMethod(Method):
         self.padding = self.script.padding
         self.takes_many_clips = self.script.takes_many_clips
         self._expected: list[BenchClip] = []
-        self._results = results or ResultStore(Path())
+        self._results = results
         self._files = ScriptFiles(self.script, self._results, self.command_key())
         self._has_matched = False
         self._is_tried = False

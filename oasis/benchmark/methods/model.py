@@ -45,9 +45,7 @@ class ModelMethod(Method):
 
     summary: ModelSummary
 
-    def __init__(
-        self, name: str, title: str, device: str, overrides: Overrides, results: ResultStore | None = None
-    ) -> None:
+    def __init__(self, name: str, title: str, device: str, overrides: Overrides, results: ResultStore) -> None:
         super().__init__(name, title)
         self.device = device
         self.overrides = overrides
@@ -145,8 +143,6 @@ class ModelMethod(Method):
 
     @cached_property
     def _legacy_key(self) -> str | None:
-        if self.results is None:
-            return None
         parts = self.results.recall(["method", self.name]) or {}
         key = legacy.key_with_other_parts(self.version, parts, self.summary.files, is_routed=bool(self.routing))
         return self.results.cached(["earlier identity", self.identity], lambda: key)
@@ -158,7 +154,7 @@ class ModelMethod(Method):
             return True
         probe = partial(self.call, f"{self.title} cannot be loaded", inference.can_skip_frames, self.protocol)
         topic = ["can skip frames", self.identity, code_version.current()]
-        return not (self.results.cached(topic, probe) if self.results and self.uses_cache else probe())
+        return not (self.results.cached(topic, probe) if self.uses_cache else probe())
 
     def frames_computed(self, frames: Collection[int], length: int) -> int:
         """Count the frames themselves, or what they need of their chunks in a clip without cuts."""

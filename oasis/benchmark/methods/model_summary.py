@@ -91,15 +91,15 @@ class ModelSummary:
         return dependencies.changed(self.files)
 
 
-def cached_summary(results: ResultStore | None, topic: object, inspect: Callable[[], ModelSummary]) -> ModelSummary:
+def cached_summary(results: ResultStore, topic: object, inspect: Callable[[], ModelSummary]) -> ModelSummary:
     """Return `inspect()`, or for a model with large files its last result, while all that it used is unchanged."""
     context = runs.hash_of_values(code=code_version.current(), folder=os.getcwd())
-    if results and (stored := results.recall(topic)) and stored["environment"] == context:
+    if (stored := results.recall(topic)) and stored["environment"] == context:
         summary = _from_json(stored["summary"])
         if not summary.changed_dependencies():
             return summary
     summary = inspect()
-    if results and sum(map(os.path.getsize, filter(os.path.isfile, summary.files))) > LARGE_BYTES:
+    if sum(map(os.path.getsize, filter(os.path.isfile, summary.files))) > LARGE_BYTES:
         results.note(topic, {"summary": asdict(summary), "environment": context})
     return summary
 

@@ -13,7 +13,7 @@ from oasis.benchmark.methods import exclusive_gpus, isolation, legacy, source_se
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.network_choices import NetworkChoice
-from oasis.benchmark.methods.protocol import DEFAULTS, Overrides
+from oasis.benchmark.methods.protocol import Overrides
 from oasis.benchmark.store.store import ResultStore
 from oasis.core.runs import limits
 from oasis.data.cards.methods import MethodCard
@@ -41,9 +41,7 @@ def release_models() -> None:
 class NetworkMethod(ModelMethod):
     """A network that OASIS loads without user code."""
 
-    def __init__(
-        self, choice: NetworkChoice, device: str, overrides: Overrides = DEFAULTS, results: ResultStore | None = None
-    ) -> None:
+    def __init__(self, choice: NetworkChoice, device: str, overrides: Overrides, results: ResultStore) -> None:
         overrides = replace(overrides, routing=choice.routing or overrides.routing)
         super().__init__(choice.name, choice.title, device, overrides, results)
         self.choice = choice

@@ -21,9 +21,6 @@ class Overrides:
     routing: Routing | None = None
 
 
-DEFAULTS = Overrides()
-
-
 @dataclass(frozen=True, kw_only=True)
 class InferenceProtocol:
     """Everything besides the model and the clip that determines an output. A recurrent state is never restarted.

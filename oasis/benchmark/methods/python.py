@@ -17,7 +17,7 @@ from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.methods import exclusive_gpus, inference, isolation, legacy, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
-from oasis.benchmark.methods.protocol import DEFAULTS, Overrides, diffusion_dtype, is_diffusion_model, protocol_of
+from oasis.benchmark.methods.protocol import Overrides, diffusion_dtype, is_diffusion_model, protocol_of
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import runs
 from oasis.core.provenance.observation import Observation
@@ -63,9 +63,9 @@ class FunctionMethod(_PythonMethod):
         title: str,
         function: Any,
         device: str,
-        version: str | None = None,
-        overrides: Overrides = DEFAULTS,
-        results: ResultStore | None = None,
+        version: str | None,
+        overrides: Overrides,
+        results: ResultStore,
     ) -> None:
         super().__init__(name, title, device, overrides, results)
         if self.routing and isinstance(function, LoadedModel):  # routing changes a model
@@ -106,9 +106,9 @@ class IsolatedMethod(_PythonMethod):
         title: str,
         spec: ModelSpec,
         device: str,
-        overrides: Overrides = DEFAULTS,
-        results: ResultStore | None = None,
-        time_limit: float | None = None,
+        overrides: Overrides,
+        results: ResultStore,
+        time_limit: float | None,
     ) -> None:
         super().__init__(name, title, device, overrides, results)
         exclusive_gpus.check_free(device, title)

@@ -46,9 +46,7 @@ def describe_routing(title: str, table: RoutingTable | None, given: Routing | No
     return [f"{title} runs with {origin if given else 'the routing that it was trained with'} ({heads})"]
 
 
-def warn_of_profiled_clips(
-    title: str, table: RoutingTable | None, dataset: Dataset, store: ResultStore | None
-) -> list[str]:
+def warn_of_profiled_clips(title: str, table: RoutingTable | None, dataset: Dataset, store: ResultStore) -> list[str]:
     """Return a warning if a routing was chosen on frames of the clips that score it. Not every routing tells."""
     if table is None or not (profiled := table.probe.get(THUMBNAILS)):
         return []
@@ -56,7 +54,7 @@ def warn_of_profiled_clips(
     return [f"The routing of {title} was profiled on the test clips {list_names(seen)}"] if seen else []
 
 
-def _thumbnails(dataset: Dataset, clip: str, store: ResultStore | None) -> list[str]:
+def _thumbnails(dataset: Dataset, clip: str, store: ResultStore) -> list[str]:
     """Return a thumbnail of every frame of a clip."""
     path = (dataset.inputs or dataset.gt_paths).get(clip)
 
@@ -66,4 +64,4 @@ def _thumbnails(dataset: Dataset, clip: str, store: ResultStore | None) -> list[
             return list(map(thumbnails.of_frame, frames))
         return []
 
-    return store.cached([THUMBNAILS, dataset.hashes[path] if path else clip], read) if store else read()
+    return store.cached([THUMBNAILS, dataset.hashes[path] if path else clip], read)

@@ -241,12 +241,12 @@ class BenchRow:
 
 
 def table_rows(
-    methods: Sequence[Method], prepared: PreparedDataset, request: BenchRequest, store: ResultStore | None = None
+    methods: Sequence[Method], prepared: PreparedDataset, request: BenchRequest, store: ResultStore
 ) -> list[BenchRow]:
     """Return a row for each method that applies to a dataset, with its stored outputs."""
     clips = {clip.name: clip for clip in prepared.clips}
     applicable = (method for method in methods if method.applies_to(prepared.original))
-    rows = [BenchRow(method, prepared, request, clips, store or ResultStore(prepared.work)) for method in applicable]
+    rows = [BenchRow(method, prepared, request, clips, store) for method in applicable]
     for row in rows:
         row.peers = [other for other in rows if other is not row] if request.allowed.common else ()
         row.load_outputs()

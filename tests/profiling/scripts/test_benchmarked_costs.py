@@ -17,6 +17,7 @@ from oasis.benchmark.entries import MethodEntry
 from oasis.benchmark.method_selection import choose_methods, with_all_methods
 from oasis.benchmark.methods.script_spec import ScriptRecipe, ScriptSpec
 from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.store.store import ResultStore
 from oasis.cli import main
 from oasis.data.video.target import write_clip
 from oasis.data.video.timestamps import FPS
@@ -237,7 +238,7 @@ def key_of(kind=None, name="", *, of_model=False):
     routing = options.pop("routing", ())  # a command takes only its own
     entry = MethodEntry.of(options["methods"], title="mine", version="1", routing=routing)
     request = with_all_methods(BenchRequest(**options | {"methods": [entry]}))
-    (method,) = choose_methods(request, Path("heads"))
+    (method,) = choose_methods(request, Path("heads"), ResultStore(Path()))
     (dataset,) = find_datasets(request.data[0].path, inputs=request.inputs)
     prepared = PreparedDataset(dataset, request.limit, Path("work"), request.allowed.matrix, generates=False)
     return method.output_key(prepared.clips[0])
