@@ -263,7 +263,7 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
     method = method_of(source, tile=tile or None)
     expected = read_clip(method.output(replace(CLIP, work=Path("full"))).path).frames
     for wanted in ([46], [0, 14, 46]):  # the ends, and a frame that two chunks share
-        output = method.sampled_output(CLIP, wanted)
+        output = method.output(CLIP, wanted)
         stored = list(output.frames or range(47))
         assert set(wanted) <= set(stored)
         assert len(stored) == needed_for_last or len(wanted) > 1
@@ -290,7 +290,7 @@ def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, 
     counts = []
     for wanted, needed in (([3], range(9)), ([8, 9], range(17)), ([20, 33], [*range(25), 33])):
         calls.clear()
-        output = method.sampled_output(clip, wanted)
+        output = method.output(clip, wanted)
         counts.append(len(calls))
         assert output.frames == list(needed)
         assert method.frames_computed(wanted, 47) == len(needed)

@@ -278,7 +278,7 @@ def _upscale(method: Method, clip: BenchClip, frames: Sequence[int], threads: in
     """Return the output of a clip, or the method's error. A lack of memory or disk space is not the method's."""
     try:
         with torch_threads(threads):
-            return method.sampled_output(clip, frames)
+            return method.output(clip, frames)
     except ValueError as error:
         if is_out_of_memory(error) or "MemoryError" in str(error):
             raise MemoryError(one_line(error)) from error

@@ -79,9 +79,9 @@ class Method(ABC):
         return "", ""
 
     @property
+    @abstractmethod
     def version(self) -> Identity:
         """Everything besides the input and the code of OASIS on which its outputs, FLOPs and times depend."""
-        return Identity({"its definition": self.identity})  # for subclasses that define only `identity`
 
     @property
     def identity(self) -> str:
@@ -102,19 +102,19 @@ class Method(ABC):
         return []
 
     @abstractmethod
-    def write_output(self, clip: BenchClip) -> Written:
-        """Produce the output for a clip."""
+    def write_output(self, clip: BenchClip, frames: Sequence[int], earlier: MethodOutput | None) -> Written:
+        """Produce an output that has at least these frames. It may extend the `earlier` one, which lacks some."""
 
-    def output(self, clip: BenchClip) -> MethodOutput:
-        """Return the output for a clip, computing it unless it is cached. Raises UserError if the method fails."""
-        cached = self.cached_output(clip)
-        if cached and not cached.is_deleted and cached.frames is None:
-            return cached
-        return self._refusal() or self.store_output(clip, self.write_output(clip))
+    def output(self, clip: BenchClip, frames: Sequence[int] = ()) -> MethodOutput:
+        """Return an output with at least these frames, or all, and with the pixels of the whole clip's.
 
-    def sampled_output(self, clip: BenchClip, frames: Sequence[int]) -> MethodOutput:
-        """Return an output that has at least these frames, with the pixels of the whole clip's."""
-        return self.output(clip)
+        It is computed unless it is cached. Raises UserError if the method fails.
+        """
+        frames = frames or range(clip.size.frames)
+        earlier = self.cached_output(clip)
+        if earlier and not earlier.is_deleted and (earlier.frames is None or set(frames) <= set(earlier.frames)):
+            return earlier
+        return self._refusal() or self.store_output(clip, self.write_output(clip, frames, earlier))
 
     @property
     def needs_whole_clips(self) -> bool:
@@ -122,7 +122,7 @@ class Method(ABC):
         return self.gets_input
 
     def frames_computed(self, frames: Collection[int], length: int) -> int:
-        """Estimate how many frames of a clip `sampled_output` computes for these."""
+        """Estimate how many frames of a clip `output` computes for these."""
         return length if frames else 0
 
     def output_key(self, clip: BenchClip, definition: str | None = None) -> str:

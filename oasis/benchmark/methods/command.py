@@ -171,7 +171,7 @@ class CommandMethod(Method):
         output = self.cached_output(clip)
         return output is None or output.is_deleted
 
-    def output(self, clip: BenchClip) -> MethodOutput:
+    def output(self, clip: BenchClip, frames: Sequence[int] = ()) -> MethodOutput:
         """Run the command on a clip and on the expected ones like it. Those that such a call leaves out run alone."""
         if clip in self._expected and not self.edited_files():
             kind = (clip.dataset, self._values(clip))
@@ -181,7 +181,7 @@ class CommandMethod(Method):
                 self.store_output(other, written)
         return super().output(clip)
 
-    def write_output(self, clip: BenchClip) -> Written:
+    def write_output(self, clip: BenchClip, frames: Sequence[int], earlier: MethodOutput | None) -> Written:
         """Run the command on one clip."""
         ((_, written),) = self._run([clip])
         return written

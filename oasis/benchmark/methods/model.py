@@ -105,30 +105,16 @@ class ModelMethod(Method):
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
         """Return `function(model, *arguments)`. `context` starts the error message if the model's process dies."""
 
-    def write_output(self, clip: BenchClip) -> Written:
-        """Upscale a clip, apart from the frames that a sample has computed. The time excludes loading."""
-        return self._write(clip, None, self.cached_output(clip))
-
-    def output(self, clip: BenchClip) -> MethodOutput:
-        """Return the output of a whole clip."""
-        return self.sampled_output(clip, range(clip.size.frames))
-
-    def sampled_output(self, clip: BenchClip, frames: Sequence[int]) -> MethodOutput:
-        """Add the frames to those that are cached, or upscale the whole clip if they need all of it."""
-        earlier = self.cached_output(clip)
-        if earlier and not earlier.is_deleted and (earlier.frames is None or set(frames) <= set(earlier.frames)):
-            return earlier
-        is_whole = self.frames_computed(frames, clip.size.frames) == clip.size.frames
-        return self._refusal() or self.store_output(clip, self._write(clip, None if is_whole else frames, earlier))
-
-    def _write(self, clip: BenchClip, frames: Sequence[int] | None, earlier: MethodOutput | None) -> Written:
+    def write_output(self, clip: BenchClip, frames: Sequence[int], earlier: MethodOutput | None) -> Written:
+        """Add the frames to the earlier ones, or upscale the whole clip if they need it. The time excludes loading."""
+        sample = None if self.frames_computed(frames, clip.size.frames) == clip.size.frames else frames
         stored = None
         if earlier and earlier.path and earlier.frames and not earlier.is_deleted:
             shares = dict(zip(earlier.frames, earlier.record.shares, strict=True))
             stored = StoredFrames(earlier.path, shares, len(shares) * (earlier.record.frame_seconds or 0.0))
-        arguments = (self.protocol, clip, clip.scratch_path(self.name, ".mkv"), self.title, frames, stored)
+        arguments = (self.protocol, clip, clip.scratch_path(self.name, ".mkv"), self.title, sample, stored)
         written = self.call(f"{self.title} failed on {clip.name}", inference.write_output, *arguments)
-        extends = [*earlier.record.extends, earlier.record.sha256] if earlier and (stored or frames) else []
+        extends = [*earlier.record.extends, earlier.record.sha256] if earlier and (stored or sample) else []
         new = {name: state for name, state in written.record.files.items() if name not in self.summary.files}
         used = {**(earlier.record.files if earlier and stored else {}), **dependencies.with_relative_paths(new)}
         return written._replace(record=replace(written.record, extends=extends, files=used))

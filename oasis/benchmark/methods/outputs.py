@@ -115,7 +115,7 @@ class OutputsMethod(Method):
             return super().cached_output(clip)
         return MethodOutput(path, record=OutputRecord(sha256=hash_if_readable(path) if path else ""))
 
-    def write_output(self, clip: BenchClip) -> Written:
+    def write_output(self, clip: BenchClip, frames: Sequence[int], earlier: MethodOutput | None) -> Written:
         """Cut the user's file to the length of the clip."""
         target = clip.scratch_path(self.name, "")
         return Written(first_frames(self.paths[clip.dataset][clip.name], clip.size.frames, target, clip.matrix))
