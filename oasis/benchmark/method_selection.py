@@ -1,6 +1,5 @@
 """Turn the methods of a request into the rows of its tables: one for each setting, routing and control."""
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
@@ -13,9 +12,8 @@ from oasis.benchmark.leaderboard.site import GT_NAME
 from oasis.benchmark.methods import exclusive_gpus, network_choices
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.command import CommandMethod
-from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
-from oasis.benchmark.methods.routing_notes import routed_title
+from oasis.benchmark.methods.routing_notes import routed_title, without_routing
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.row_routings import RoutingReader, RowRouting
 from oasis.benchmark.store.store import ResultStore
@@ -49,11 +47,6 @@ class Variant:
     routing: RowRouting | None = None
     is_asked: bool = True
     control_of: Method | None = None
-
-
-def routing_of(method: Method) -> RoutingTable | None:
-    """Return the routing with which a method runs."""
-    return method.routing if isinstance(method, ModelMethod | CommandMethod) else None
 
 
 def with_all_methods(request: BenchRequest) -> BenchRequest:
@@ -128,7 +121,7 @@ class _Builder:
         rows = {}
         for variant, is_swept in self._variants(index, entry):
             for method in self._load(variant):
-                rows[method] = replace(variant, base_title=_without_routing(method.title))
+                rows[method] = replace(variant, base_title=without_routing(method.title))
                 _name_row(method, variant, entry, is_swept=is_swept)
         counts = Counter(method.title for method in rows)
         for method, variant in rows.items():
@@ -174,11 +167,9 @@ class _Builder:
 
     def with_comparisons(self, rows: dict[Method, Variant]) -> Iterator[tuple[Method, Variant]]:
         """Yield the rows with their controls. A sweep of routings or a control also gets the dense model."""
-        dense = [
-            variant.base for method, variant in rows.items() if variant.base.source != PAIR and not routing_of(method)
-        ]
+        dense = [variant.base for method, variant in rows.items() if variant.base.source != PAIR and not method.routing]
         for method, variant in rows.items():
-            table = routing_of(method) if variant.base.source != PAIR else None
+            table = method.routing if variant.base.source != PAIR else None
             entry = self._with_shared_options(self.request.methods[variant.entry])
             base_lists = vary.lists_for(replace(entry, routing=()).texts(), self.request.vary)
             is_swept = variant.setting.keys() != base_lists.keys()
@@ -207,19 +198,15 @@ class _Builder:
             yield row, control
 
 
-def _without_routing(title: str) -> str:
-    return re.sub(r" \((dense|routed( \d+%)?)\)$", "", title)
-
-
 def _name_row(method: Method, variant: Variant, entry: MethodEntry, *, is_swept: bool) -> None:
     """Add the setting to the name of a row, and the routing unless the user's title or the setting tells it apart."""
     if variant.setting:
-        method.title = f"{_without_routing(method.title)} ({vary.describe(variant.setting)})"
+        method.title = f"{without_routing(method.title)} ({vary.describe(variant.setting)})"
         method.name = file_name(method.title)
     if variant.routing is None:
         return
     has_own = isinstance(method, NetworkMethod) and method.choice.table is not None
-    is_unusual = not entry.title and not is_swept and (routing_of(method) is not None or has_own)
+    is_unusual = not entry.title and not is_swept and (method.routing is not None or has_own)
     if len(entry.routing) > 1 or is_unusual or not variant.is_asked:
         method.name = file_name(f"{method.name.removesuffix('-dense')}-{variant.routing.label}")
-        method.title = method.title if is_swept else routed_title(method.title, routing_of(method))
+        method.title = method.title if is_swept else routed_title(method.title, method.routing)

@@ -23,6 +23,7 @@ from oasis.core.runs.formatting import list_names
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.profiling.record import CostRecord
+from oasis.routing import RoutingTable
 
 
 class MethodOutput(NamedTuple):
@@ -61,6 +62,8 @@ class Method(ABC):
     """Whether it starts once for all clips of `expect`, so that few large rounds are faster than many small ones."""
     may_lack_frames = False
     """Whether --align accepts an output that is shorter than its input."""
+    routing: RoutingTable | None = None
+    """The routing with which it runs."""
     skipped_sets: frozenset[str] = frozenset()
 
     def __init__(self, name: str, title: str) -> None:

@@ -47,7 +47,6 @@ from oasis.profiling.record import SCRIPT_SECONDS, CostRecord, rounds_within
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.logs import describe_log, lines_in_log
 from oasis.profiling.scripts.script_record import profile_script
-from oasis.routing import RoutingTable
 from oasis.score import workload
 from oasis.score.align.matrix import is_untagged_video
 from oasis.score.align.policy import MATRICES
@@ -72,7 +71,6 @@ class CommandMethod(Method):
     """The values of --names."""
     on_cpu = False
     """Whether the user passed --device cpu."""
-    routing: RoutingTable | None = None
     given_routing: Routing | None = None
     """The value of --routing."""
 

@@ -52,7 +52,7 @@ class ModelMethod(Method):
         self.results = results
 
     @cached_property
-    def routing(self) -> RoutingTable | None:
+    def routing(self) -> RoutingTable | None:  # type: ignore[override]
         """The routing with which it runs."""
         return select_routing("", self.overrides.routing) if self.overrides.routing else None
 

@@ -47,7 +47,7 @@ class NetworkMethod(ModelMethod):
         self.choice = choice
 
     @cached_property
-    def routing(self) -> RoutingTable | None:
+    def routing(self) -> RoutingTable | None:  # type: ignore[override]
         """The routing that was chosen, or the one that it was trained with. A head profile may still owe it."""
         is_pending = isinstance(self.choice.routing, Path) and not self.choice.routing.exists()
         return None if is_pending else select_routing(self.choice.model, self.overrides.routing)

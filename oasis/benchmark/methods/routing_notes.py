@@ -24,9 +24,14 @@ def routing_key(table: RoutingTable | None) -> str:
     return runs.hash_of_values(patterns=patterns, of=table.weights_sha256, **names)
 
 
+def without_routing(title: str) -> str:
+    """Return a title without the words that `routed_title` has added."""
+    return re.sub(r" \((dense|routed( \d+%)?)\)$", "", title)
+
+
 def routed_title(title: str, table: RoutingTable | None) -> str:
     """Return a title such as "DOVE (routed 50%)", with the share of the attention FLOPs that a routing keeps."""
-    plain = re.sub(r" \((dense|routed( \d+%)?)\)$", "", title)
+    plain = without_routing(title)
     if table is None:
         return f"{plain} (dense)"
     ratio = table.rule.get("attention_flops_ratio")

@@ -19,7 +19,7 @@ from oasis.benchmark.experiment.record import (
     key_of_entry,
     key_of_settings,
 )
-from oasis.benchmark.method_selection import PAIR, Variant, routing_of
+from oasis.benchmark.method_selection import PAIR, Variant
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.routing_notes import routing_key
 from oasis.benchmark.planning.rows import BenchRow
@@ -61,7 +61,7 @@ def with_plan(
 
 def _recorded_row(method: Method, variants: Mapping[Method, Variant], stored: BenchRequest) -> RecordedRow:
     variant = variants[method]
-    table = None if variant.base.source == PAIR else routing_of(method)  # that routing may have yet to be profiled
+    table = None if variant.base.source == PAIR else method.routing  # that routing may have yet to be profiled
     entry = stored.methods[variant.entry]
     base = [key_of_entry(replace(entry, routing=())), stored.dtype, stored.tile, variant.setting]
     title = method.title if entry.kind == "object" or entry.source == PAIR else ""  # nothing else tells these apart
