@@ -13,7 +13,6 @@ from test_scripts import COPY, assert_copies, calls, make_clip, method_of, write
 from oasis import ScriptSpec
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_process import Script
-from oasis.networks.spec import Convention
 from oasis.profiling.scripts.logs import describe_log
 
 CITY = InputSize(34, 144, 176, 4)
@@ -34,7 +33,7 @@ def published(source: str, weights: str | None = None) -> Script:
 
 def option(script: Script, size: InputSize, name: str) -> str | None:
     """Return the last value of an option, which argparse uses."""
-    words = script.command_line(script.values(script.padded(size, Convention())))
+    words = script.command_line(script.values(script.padded(size)))
     return dict(itertools.pairwise(words)).get(name)
 
 
@@ -56,7 +55,7 @@ def test_star_gets_a_longer_chunk_only_where_it_would_make_a_single_one() -> Non
     ],
 )
 def test_inputs_are_padded_only_where_a_script_needs_it(name: str, size: InputSize, padded: tuple[int, int]) -> None:
-    assert published(name).padded(size, Convention())[1:3] == padded
+    assert published(name).padded(size)[1:3] == padded
 
 
 @pytest.mark.parametrize(
@@ -144,7 +143,7 @@ def test_a_script_without_a_command_line_gets_links_and_leaves_its_clone_alone()
 @pytest.mark.parametrize(("size", "padded"), [(REDS, (101, 192, 320)), (CITY._replace(frames=7), (21, 160, 192))])
 def test_flashvsr_gets_whole_chunks_and_windows(size: InputSize, padded: tuple[int, int, int]) -> None:
     script = published("flashvsr")
-    assert script.padded(size, script.padding)[:3] == padded
+    assert script.padded(size)[:3] == padded
 
 
 @pytest.mark.parametrize(

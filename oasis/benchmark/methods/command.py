@@ -16,7 +16,7 @@ from pathlib import Path
 
 import torch
 
-from oasis.benchmark.datasets.discovery import Dataset, InputSize
+from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import routing_notes
 from oasis.benchmark.methods.base import Method, MethodOutput
@@ -79,7 +79,6 @@ class CommandMethod(Method):
         super().__init__(name or file_name(title or self.script.title), title or self.script.title)
         if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
             raise UserError(f"SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2")
-        self.padding = self.script.padding
         self.takes_many_clips = self.script.takes_many_clips
         self._expected: list[BenchClip] = []
         self._results = results
@@ -90,7 +89,7 @@ class CommandMethod(Method):
     def command_key(self) -> str:
         """Return a hash of the command line and its options."""
         recipe = self.script.recipe
-        options = [self.padding.declared(), recipe.output_multiple, recipe.untagged_bt601]
+        options = [self.script.padding.declared(), recipe.output_multiple, recipe.untagged_bt601]
         if recipe.workdir or recipe.links or recipe.emptied:  # other commands keep their hash
             options += [recipe.workdir, recipe.links, recipe.emptied]
         if recipe.weights and self.script.weights != self.script.folder / recipe.weights:  # they are linked there
@@ -132,7 +131,7 @@ class CommandMethod(Method):
         return self._files.edited
 
     def _settings_for(self, clip: BenchClip) -> object:
-        padded = self._padded(clip.size)
+        padded = self.script.padded(clip.size)
         matrix = clip.matrix if padded != clip.size else None  # a padded output is decoded
         return [matrix, padded, self._values(clip)] if self.script.has_recipe else matrix
 
@@ -144,12 +143,12 @@ class CommandMethod(Method):
             yield f"{self.title}: {tried}, but only with the network replaced or untrained"
         if recipe.scale:
             yield from self.skip_other_scales(recipe.scale, sets, may_downscale=False)
-        sizes = [self._padded(size) for dataset in sets for size in dataset.sizes.values()]
+        sizes = [self.script.padded(size) for dataset in sets for size in dataset.sizes.values()]
         yield from (f"warning: {self.title}: {warning}" for warning in self.script.warnings(sizes))
 
     def caveats(self, dataset: Dataset) -> list[str]:
         """Return the routing, the recipe's caveats, and one if clips are padded."""
-        padded = [self._padded(size) for size in dataset.sizes.values()]
+        padded = [self.script.padded(size) for size in dataset.sizes.values()]
         remarks = self.script.caveats(padded)
         if padded != list(dataset.sizes.values()):
             remarks.append("its input was padded, and its output cropped")
@@ -184,11 +183,8 @@ class CommandMethod(Method):
         ((_, written),) = self._run([clip])
         return written
 
-    def _padded(self, size: InputSize) -> InputSize:
-        return self.script.padded(size, self.padding)
-
     def _values(self, clip: BenchClip) -> dict[str, object]:
-        return self.script.values(self._padded(clip.size))
+        return self.script.values(self.script.padded(clip.size))
 
     @property
     def _job(self) -> Job:
@@ -201,7 +197,7 @@ class CommandMethod(Method):
         (scratch / "output").mkdir(parents=True)
         for name, clip in named.items():
             path = scratch / INPUTS[self.script.input].format(name)
-            write_input(clip.lq, clip.size, self._padded(clip.size), path)
+            write_input(clip.lq, clip.size, self.script.padded(clip.size), path)
             clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
         if torch.cuda.is_initialized():  # the script needs the GPU's memory
             workload.release_networks()
@@ -239,17 +235,14 @@ class CommandMethod(Method):
         used = OutputRecord(files=self._files.of_last_call, is_observed=self._files.is_observed)
         for name, path in outputs.items():
             clip = named[name]
-            self._tell_match(clip, path.relative_to(scratch))
+            if not self._has_matched:
+                self._has_matched = True
+                logger.info(f"{self.title}: matched {clip.name} to {path.relative_to(scratch)}")
             is_short = self.may_lack_frames and _readable_frames(path) < clip.size.frames
             record = replace(used, is_short=is_short, seconds=seconds * math.prod(clip.size) / pixels)
             record = replace(record, is_lossy=has_lost_detail(path))  # before `_keep` converts it
             yield clip, Written(self._keep(clip, path), record)
         shutil.rmtree(scratch)
-
-    def _tell_match(self, clip: BenchClip, path: Path) -> None:
-        if not self._has_matched:
-            self._has_matched = True
-            logger.info(f"{self.title}: matched {clip.name} to {path}")
 
     def _code_of(self, written: Written) -> str:
         """Return the version of all code if the probe does more than observe the script."""
@@ -331,7 +324,7 @@ class CommandMethod(Method):
 
     def _keep(self, clip: BenchClip, path: Path) -> Path:
         """Take an output from the script, without its padding, and as RGB if the recipe knows its colour matrix."""
-        padded = self._padded(clip.size)
+        padded = self.script.padded(clip.size)
         if padded == clip.size and not self.script.recipe.untagged_bt601:
             return path.rename(clip.scratch_path(self.name, "" if path.is_dir() else path.suffix))
         scale = clip.size.scale

@@ -23,7 +23,7 @@ def identity_of_network(loaded: LoadedModel, path: Path, *, is_folder: bool, is_
 def identity_of_code(loaded: LoadedModel, sources: Sequence[Path], read: Iterable[Path], sample: str) -> str:
     """Return the first kind of hash of a user's model, from its files and its output on a trial clip."""
     used = sorted({identify_file(path) for path in (*sources, *read) if path.is_file()})
-    named = sorted(source_search.identify_files(source_search.named_files(map(str, sources))).values())
+    named = sorted(map(identify_file, source_search.named_files(map(str, sources))))
     return runs.hash_of_values(
         code=loaded.code_sha256, weights=loaded.weights_sha256, files=used + named, sample=sample
     )

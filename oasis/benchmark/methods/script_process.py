@@ -149,13 +149,13 @@ class Script:
                 raise UserError(f"{self.title} needs the file {path}; pass {expected} as --weights")
         return weights
 
-    def padded(self, size: InputSize, padding: Convention) -> InputSize:
+    def padded(self, size: InputSize) -> InputSize:
         """Return the size to which an input is padded, for the recipe and for the user's `padding`."""
         output_multiple = self.recipe.case_for(*size).output_multiple or self.recipe.output_multiple
-        multiple = math.lcm(output_multiple, size.scale * padding.padded_side(1)) // size.scale
+        multiple = math.lcm(output_multiple, size.scale * self.padding.padded_side(1)) // size.scale
         sides = (max(side, math.ceil(self.recipe.min_output_side / size.scale)) for side in (size.height, size.width))
         height, width = (side + -side % multiple for side in sides)
-        return InputSize(padding.padded_length(size.frames), height, width, size.scale)
+        return InputSize(self.padding.padded_length(size.frames), height, width, size.scale)
 
     def values(self, size: InputSize) -> dict[str, object]:
         """Return what depends on a padded input: the values of placeholders, and the arguments of its special case."""

@@ -43,7 +43,7 @@ class ScriptOnClip(Program):
         length = sum(1 for _ in frame_arrays(frames))
         self.length = length if self.has_input else None
         self.size = InputSize(length, info.height, info.width, script.recipe.scale or scale)
-        self.padded = script.padded(self.size, script.padding)
+        self.padded = script.padded(self.size)
         self.frames = frames if self.padded == self.size else None
 
     def start(self, job: Job, scratch: Path, log: Path) -> int:

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from oasis.core.observer.file_access import REDIRECTION, SYSTEM
-from oasis.core.provenance.file_hashes import identify_file
 from oasis.core.runs.user_code import is_library_file
 
 SCRIPTS = (".py", ".sh", ".yaml", ".yml", ".toml")
@@ -146,11 +145,6 @@ def _words(text: str) -> set[str]:
 def _user_files(paths: Iterable[Path]) -> set[Path]:
     absolute = map(os.path.abspath, paths)
     return {Path(path) for path in absolute if os.path.isfile(path) and not path.startswith(SYSTEM)}
-
-
-def identify_files(paths: Iterable[Path]) -> dict[str, str]:
-    """Return `identify_file` by absolute path."""
-    return {os.path.abspath(path): identify_file(path) for path in sorted(paths)}
 
 
 @contextlib.contextmanager
