@@ -97,7 +97,8 @@ def _spec_of(entry: MethodEntry) -> ModelSpec:
         files.existing_path(spec.weights)
     takes_options = networks.is_onnx(spec.source) or (spec.source in networks.NAMES and not spec.declared())
     if not entry.setup and _is_reduced_user_code(spec.source):
-        _ask_for_consent(Path(spec.source))
+        with contextlib.suppress(AttributeError, KeyError, TypeError):  # the loader reports a damaged recipe
+            ask_for_consent(Path(spec.source))  # now, because the process that loads it has no terminal
     elif not (takes_options or split_reference(spec.source)):
         raise UserError(
             f"--weights and the calling convention do not apply to {spec.source!r}; put them directly after the "
@@ -112,12 +113,6 @@ def _is_reduced_user_code(text: str) -> bool:
         recipe = json.loads(Path(text, "reduced.json").read_text(encoding="utf-8-sig"))
         return split_reference(recipe["original"]["source"]) is not None
     return False
-
-
-def _ask_for_consent(folder: Path) -> None:
-    """Ask whether the code of a reduced model may run. The process that loads it has no terminal."""
-    with contextlib.suppress(AttributeError, KeyError, TypeError):  # the loader reports a damaged recipe
-        ask_for_consent(folder)
 
 
 def _renamed(choices: list[network_choices.NetworkChoice], title: str) -> list[network_choices.NetworkChoice]:

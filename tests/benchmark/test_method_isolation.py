@@ -151,7 +151,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
 def test_a_file_name_credits_no_paper(clips: list[BenchClip], name: str) -> None:
     Path("data").mkdir()
     Path(name).touch()
-    card = network_choices.choose_networks(name, "tiny", Path("heads"))[0].card(None)
+    card = network_choices.choose_networks(name, "tiny", Path("heads"))[0].card(oasis.load_model("bicubic"))
     assert (card.venue, card.link, card.kind) == ("", "", "own") and card.name != "rlfn"
 
 

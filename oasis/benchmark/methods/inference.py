@@ -66,28 +66,12 @@ class Written(NamedTuple):
     record: OutputRecord = OutputRecord()
 
 
-class _Upscaled(NamedTuple):
+class Upscaled(NamedTuple):
+    """An output frame, and the share of its pixels that the network computed."""
+
     number: int
     pixels: Tensor
     computed: float
-
-
-def upscale(
-    loaded: LoadedModel, protocol: InferenceProtocol, frames: Iterable[UInt[Tensor, "3 h w"]], *, shrink: int = 1
-) -> Generator[tuple[UInt[Tensor, "3 y x"], float], None, None]:
-    """Yield each output frame, on the CPU and in the input's bit depth, with the share that the network computed.
-
-    Args:
-        loaded: The model.
-        protocol: How it runs.
-        frames: A clip, which is read only as far ahead as the model needs.
-        shrink: The factor by which the model's output is downscaled.
-
-    Raises:
-        UserError: If an output is not finite, or clearly in another value range.
-    """
-    with contextlib.closing(_upscale(loaded, protocol, frames, shrink)) as outputs:
-        yield from ((output.pixels, output.computed) for output in outputs)
 
 
 def for_scale(loaded: LoadedModel, scale: int) -> LoadedModel:
@@ -108,13 +92,25 @@ def running(loaded: LoadedModel, protocol: InferenceProtocol) -> Iterator[None]:
 
 
 @torch.no_grad()
-def _upscale(
+def upscale(
     loaded: LoadedModel,
     protocol: InferenceProtocol,
-    frames: Iterable[Tensor],
-    shrink: int,
+    frames: Iterable[UInt[Tensor, "3 h w"]],
+    shrink: int = 1,
     wanted: set[int] | None = None,
-) -> Generator[_Upscaled, None, None]:
+) -> Generator[Upscaled, None, None]:
+    """Yield each output frame, on the CPU and in the input's bit depth.
+
+    Args:
+        loaded: The model.
+        protocol: How it runs.
+        frames: A clip, which is read only as far ahead as the model needs.
+        shrink: The factor by which the model's output is downscaled.
+        wanted: The numbers of the frames that are needed, if not all.
+
+    Raises:
+        UserError: If an output is not finite, or clearly in another value range.
+    """
     capabilities = loaded.capabilities
     frames = iter(frames)
     first = next(frames)
@@ -131,7 +127,7 @@ def _upscale(
             doubled = (downscale(output.pixels[None], shrink)[0] + 1).float()
             _check(doubled, has_known_range=not capabilities.is_user_code)
             levels = doubled.mul_(white / 2).clamp_(0, white).round_().to(first.dtype).cpu()
-            yield _Upscaled(output.source.number, levels, output.computed)
+            yield Upscaled(output.source.number, levels, output.computed)
 
 
 def _check(doubled: Float[Tensor, "3 y x"], *, has_known_range: bool) -> None:
@@ -185,11 +181,12 @@ def write_output(
     is_frame_wise = loaded.capabilities.gives_single_frames and protocol.tiling is None
     clock = _ModelClock(is_frame_wise, [earlier.seconds / len(earlier.shares) for _ in earlier.shares])
 
-    def computed() -> Generator[_Upscaled, None, None]:
+    def computed() -> Generator[Upscaled, None, None]:
         outputs = _upscale_clip(loaded, protocol, clip, wanted, clock)
         with user_code.reporting_errors(f"{title} failed on {clip.name}"), contextlib.closing(outputs):
             total = None if frames else clip.size.frames
-            yield from _with_progress(clock.timing(outputs), total, f"{title}, {clip.name}")
+            label = f"{title}, {clip.name}"
+            yield from tqdm(clock.timing(outputs), label, total, unit="frame", leave=False, delay=2, disable=None)
 
     fps = FPS if clip.recipe else clip_info(clip.lq, frames=2 if frames else None).fps
     started = time.perf_counter()
@@ -220,7 +217,7 @@ class _ModelClock:
     seconds: list[float] = field(default_factory=list)
     _start: float = 0.0
 
-    def timing(self, outputs: Iterable[_Upscaled]) -> Iterator[_Upscaled]:
+    def timing(self, outputs: Iterable[Upscaled]) -> Iterator[Upscaled]:
         self._start = time.perf_counter()
         for output in outputs:
             self.seconds.append(time.perf_counter() - self._start)
@@ -240,9 +237,9 @@ class _ModelClock:
         return fmean(self.earlier + warm or self.seconds)
 
 
-def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[int, float]) -> Iterator[Tensor]:
+def _merged(outputs: Iterable[Upscaled], earlier: StoredFrames, shares: dict[int, float]) -> Iterator[Tensor]:
     """Yield new and earlier frames in order, each once, and record their numbers and computed shares in `shares`."""
-    copied = map(_Upscaled, earlier.shares, _read(earlier.path), earlier.shares.values())
+    copied = map(Upscaled, earlier.shares, _read(earlier.path), earlier.shares.values())
     for output in heapq.merge(copied, outputs, key=attrgetter("number")):
         if output.number not in shares:
             shares[output.number] = output.computed
@@ -251,24 +248,20 @@ def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[in
 
 def _upscale_clip(
     loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip, wanted: set[int] | None, clock: _ModelClock
-) -> Generator[_Upscaled, None, None]:
+) -> Generator[Upscaled, None, None]:
     loaded = for_scale(loaded, clip.size.scale)
     shrink = max(1, loaded.model.scale // clip.size.scale)
     if wanted is None or loaded.capabilities.key_frames or not loaded.capabilities.is_frame_wise:
         with contextlib.closing(read_ahead(_read(clip.lq), FRAMES_AHEAD)) as ahead:
-            yield from _upscale(loaded, protocol, clock.reading(ahead), shrink, wanted)
+            yield from upscale(loaded, protocol, clock.reading(ahead), shrink, wanted)
     elif wanted:  # no other frame is even decoded
         numbers = sorted(wanted)
         frames = clock.reading(map(frames_to_tensor, clip.input_frames(numbers)))
         if len(numbers) == 1 and not clock.earlier:  # the second run has no start-up
             numbers, frames = numbers * 2, iter(list(frames) * 2)
-        with contextlib.closing(_upscale(loaded, protocol, frames, shrink)) as outputs:
+        with contextlib.closing(upscale(loaded, protocol, frames, shrink)) as outputs:
             yield from (output._replace(number=numbers[output.number]) for output in outputs)
 
 
 def _read(path: Path) -> Iterator[UInt[Tensor, "3 h w"]]:
     yield from map(frames_to_tensor, frame_arrays(path, keep_depth=True))
-
-
-def _with_progress(outputs: Iterable[_Upscaled], total: int | None, label: str) -> Iterator[_Upscaled]:
-    yield from tqdm(outputs, label, total, unit="frame", leave=False, delay=2, disable=None)

@@ -95,19 +95,17 @@ class NetworkChoice:
         loaded = loader.load(self.model, device=device, dtype=dtype)
         return route_loaded(loaded, table) if (table := self.table) else loaded
 
-    def card(self, loaded: LoadedModel | None) -> MethodCard:
-        """Return its card, without the number of parameters if it could not be loaded."""
+    def card(self, loaded: LoadedModel) -> MethodCard:
+        """Return its card."""
         published = "" if self.is_path else self.model  # a file's name says nothing about its origin
         matches = (publication for start, publication in PUBLICATIONS.items() if published.startswith(start))
         venue, link = next(matches, ("", ""))
-        classic = self.model == networks.BICUBIC
-        parameters = count_parameters(loaded.model) if loaded else None
         return MethodCard(
             name=self.name,
             title=self.title,
             venue=venue,
             link=link,
-            parameters=0 if classic else parameters,
+            parameters=0 if self.model == networks.BICUBIC else count_parameters(loaded.model),
             kind=self._kind(),
             ran_by="oasis bench",
             note=self._note(loaded),
@@ -120,12 +118,12 @@ class NetworkChoice:
             return "ours"
         return "own" if self.is_path else "published"
 
-    def _note(self, loaded: LoadedModel | None) -> str:
+    def _note(self, loaded: LoadedModel) -> str:
         if self.model == networks.BICUBIC:
             return "Bicubic interpolation with a = -0.5, as in MATLAB and Pillow."
         if not self.is_path and (known := weights.WEIGHTS.get(self.model)):
             return known.what
-        if self.ours and (loaded is None or not loaded.trained):
+        if self.ours and not loaded.trained:
             return "UNTRAINED WEIGHTS."
         return (
             "A demonstration model that does not compete with published methods." if self.model in OASIS_MODELS else ""
@@ -187,13 +185,9 @@ def _method_by_name(name: str) -> NetworkChoice:
     if name in OASIS_MODELS:
         return NetworkChoice(name=OASIS_MODELS[name][0], title=OASIS_MODELS[name][1], model=name)
     if name in networks.NAMES:
-        return _published(name)
+        return NetworkChoice(name=name, title=TITLES.get(name, name), model=name)
     path = Path(name.removeprefix(DIFFUSERS_PREFIX))
     builtin_rows = [*networks.NAMES, *(row for row, _ in OASIS_MODELS.values())]
     is_namesake = name not in MODELS and path.stem.casefold() in builtin_rows
     title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
     return NetworkChoice(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
-
-
-def _published(name: str) -> NetworkChoice:
-    return NetworkChoice(name=name, title=TITLES.get(name, name), model=name)

@@ -193,7 +193,7 @@ def _sample_output(loaded: LoadedModel) -> str:
     """Hash the output for a tiny clip, which also reflects what could not be observed."""
     frames = (255 * trial_clip(2, 32, 32)).byte()
     with contextlib.suppress(Exception, SystemExit):
-        output = torch.stack([frame for frame, _ in inference.upscale(loaded, protocol_of(loaded), frames)])
+        output = torch.stack([frame.pixels for frame in inference.upscale(loaded, protocol_of(loaded), frames)])
         return hashlib.sha256(output.numpy().tobytes()).hexdigest()
     return ""
 
