@@ -2,10 +2,9 @@
 
 import os
 import secrets
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from oasis.core import files
 from oasis.core.runs.dist import RayExecutor
@@ -36,21 +35,18 @@ def check_cluster(executor: RayExecutor, work: Path, inputs: Collection[Path]) -
         token.unlink()
 
 
-def _first_problem(*arguments: Any) -> str:
-    return next(_problems(*arguments), "")
-
-
-def _problems(token: Path, inputs: Collection[Path], names: Collection[str], software: dict[str, str]) -> Iterator[str]:
+def _first_problem(token: Path, inputs: Collection[Path], names: Collection[str], software: dict[str, str]) -> str:
     advice = "storage that all nodes mount under the same path"
     if not (token.exists() and os.access(token.parent, os.W_OK)):
-        yield f"does not share the work folder {token.parent.absolute()}; put --work on {advice}"
-    yield from (f"cannot read {path}; put it on {advice}" for path in inputs if not os.access(path, os.R_OK))
-    for name in names:
-        if weights.weights_state(name) != "here":
-            yield f"lacks the weights of {name} in {files.weights_folder()}; set OASIS_WEIGHTS to a folder on {advice}"
+        return f"does not share the work folder {token.parent.absolute()}; put --work on {advice}"
+    if path := next((path for path in inputs if not os.access(path, os.R_OK)), None):
+        return f"cannot read {path}; put it on {advice}"
+    if name := next((name for name in names if weights.weights_state(name) != "here"), None):
+        return f"lacks the weights of {name} in {files.weights_folder()}; set OASIS_WEIGHTS to a folder on {advice}"
     for name, version in _software().items():
         if version != software[name]:
-            yield f"has {name} {version}, but this machine has {software[name]}; install the same version everywhere"
+            return f"has {name} {version}, but this machine has {software[name]}; install the same version everywhere"
+    return ""
 
 
 def _software() -> dict[str, str]:

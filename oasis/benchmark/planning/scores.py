@@ -167,13 +167,3 @@ def _known_clip(method: Method, clip: BenchClip, dataset: Dataset) -> KnownClip:
         numbers=numbers,
         trusts_reference=method.gets_input or bool(dataset.inputs),  # see `pair_checks.with_matrix_of_gt`
     )
-
-
-def with_reasons(scored: Scored, by_clip: Mapping[str, str], by_metric: Mapping[str, str]) -> Scored:
-    """Return scores with better reasons: why a method failed on a clip, and why a metric has no weights."""
-
-    def explained(row: tables.Score) -> tables.Score:
-        reason = by_clip.get(row.clip) if row.status == "failed" else by_metric.get(row.measure)
-        return replace(row, reason=reason) if reason and row.status != "ok" else row
-
-    return replace(scored, rows=[explained(row) for row in scored.rows])

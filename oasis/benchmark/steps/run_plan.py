@@ -42,7 +42,6 @@ class RunPlan:
         planner: Finds the jobs that rows lack, and estimates their time.
         costs: Measures the costs of the methods.
         tabulation: Writes the rows that are scored.
-        skipped_metrics: For each metric that is skipped, the reason.
         sample_size: The frames per clip at which the run ends, or None if it may score all.
     """
 
@@ -51,7 +50,6 @@ class RunPlan:
     planner: Planner
     costs: CostJobs
     tabulation: Tabulation
-    skipped_metrics: dict[str, str]
     sample_size: int | None
 
     @classmethod
@@ -67,7 +65,7 @@ class RunPlan:
         ]
         costs = CostJobs(setup.request, setup.store, setup.prepared_datasets, planner.expected_seconds)
         sample_size = _sample_size(setup.request, setup.prepared_datasets)
-        return cls(setup, rows, planner, costs, Tabulation(setup.results, skipped), skipped, sample_size)
+        return cls(setup, rows, planner, costs, Tabulation(setup.results, skipped), sample_size)
 
     def check_stored_results(self, executor: Executor, deadline: float) -> dict[Method, set[str]]:
         """Bring the results of other code of OASIS up to date. Return on which datasets each method's are the same."""
@@ -100,7 +98,7 @@ class RunPlan:
         if in_detail:
             yield f"methods: {'; '.join(method.title for method in methods)}"
         yield from self.setup.remarks
-        yield from required_weights.describe_skipped_metrics(self.skipped_metrics, in_detail=in_detail)
+        yield from required_weights.describe_skipped_metrics(self.tabulation.skipped_metrics, in_detail=in_detail)
         yield from itertools.chain(*map(describe_changes, self.rows))
         if in_detail:
             yield plan_summary.describe_resources(request.chosen_device, planned.resources)

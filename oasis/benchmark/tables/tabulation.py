@@ -14,7 +14,7 @@ from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws
-from oasis.benchmark.planning.scores import Scored, uncorrected, with_reasons
+from oasis.benchmark.planning.scores import Scored, uncorrected
 from oasis.benchmark.progress import logger
 from oasis.benchmark.store.aggregate import ClipValue, FrameDraw
 from oasis.benchmark.store.records import ScoreRecord
@@ -55,10 +55,9 @@ class Tabulation:
     def add(self, row: BenchRow, draws: Draws | None = None) -> bool:
         """Write the estimates of a row from `draws`, or else its exact scores. Return whether its file changed."""
         whole = {(clip, metric): None for clip, job in row.jobs.items() for metric in job.measures}
-        export = _RowExport(row, draws or whole, Estimate if draws else Score)
-        errors = {clip: output.error for clip, output in row.outputs.items()}
         skipped = {sampled_name(name): reason for name, reason in self.skipped_metrics.items()}
-        scored = with_reasons(export.scored(), errors, {**skipped, **self.skipped_metrics})
+        export = _RowExport(row, draws or whole, Estimate if draws else Score, {**skipped, **self.skipped_metrics})
+        scored = export.scored()
         if draws is None or row.request.asks_for_estimates:  # otherwise the exact scores will tell
             self._report(export, scored)
         self.results.put_card(row.method.card())
@@ -95,12 +94,13 @@ class Tabulation:
 
 
 class _RowExport:
-    """The scores or the estimates of a row."""
+    """The scores or the estimates of a row. `skipped` says why each metric without weights is skipped."""
 
-    def __init__(self, row: BenchRow, draws: Draws, kind: type[Score]) -> None:
+    def __init__(self, row: BenchRow, draws: Draws, kind: type[Score], skipped: Mapping[str, str]) -> None:
         self.row = row
         self.draws = draws
         self.kind = kind
+        self.skipped = skipped
         self.records = defaultdict[str, list[ScoreRecord]](list)
         for (clip, metric), draw in draws.items():
             records = [] if isinstance(draw, str) else row.known(clip, metric).records
@@ -152,6 +152,8 @@ class _RowExport:
         facts = ClipFacts() if is_sample else self.facts.get(clip, ClipFacts())
         sample: dict[str, Any] = {"population": value.population, "sample": Estimate.format_sample(value.sample)}
         job = self.row.jobs[clip]
+        error = self.row.outputs[clip].error if clip in self.row.outputs else ""
+        cause = {"failed": error, "unavailable": self.skipped.get(metric)}.get(value.status)
         return self.kind(
             method=self.row.method.name,
             dataset=self.row.prepared.dataset,
@@ -164,7 +166,7 @@ class _RowExport:
             align=(uncorrected(job) if self.misalignments else job).policy,  # `as-is` changes no aligned clip
             output_sha256=facts.output_sha256,
             reference_sha256=facts.reference_sha256,
-            reason=" ".join(value.reason.split()),
+            reason=cause or " ".join(value.reason.split()),
             **(sample if is_sample else {}),
         )
 
