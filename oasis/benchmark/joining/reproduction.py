@@ -122,7 +122,8 @@ def _other_scoring(pairs: Sequence[tuple[_Scored, _Scored]]) -> Iterator[str]:
     for (one, ours), (other, theirs) in pairs:
         if one.version != other.version:
             yield f"the code of {one.measure}"
-        if any(ours.get("weights", {}).get(name) != theirs.get("weights", {}).get(name) for name in _weights_of(one)):
+        weights = ours.get("weights", {}), theirs.get("weights", {})
+        if any(weights[0].get(name) != weights[1].get(name) for name in registry.find(one.measure).weights):
             yield f"the weights of {one.measure}"
         if ours.get("own", {}).get(one.measure) != theirs.get("own", {}).get(one.measure):
             yield f"the code of {one.measure}"
@@ -135,7 +136,3 @@ def _other_scoring(pairs: Sequence[tuple[_Scored, _Scored]]) -> Iterator[str]:
             yield f"the packages ({list_names(versions)})"
         if here.get("device") != there.get("device"):
             yield f"the device ({here.get('device')} against {there.get('device')})"
-
-
-def _weights_of(row: Score) -> Sequence[str]:
-    return registry.find(row.measure).weights

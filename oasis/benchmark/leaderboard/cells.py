@@ -212,10 +212,6 @@ class BoardTable:
         """Whether it is printed with a column per method, as it is by default if it has several datasets."""
         return self.methods_as == "columns" if self.methods_as else any(column.dataset for column in self.columns)
 
-    def cells_of(self, index: int) -> list[TableCell]:
-        """Return the cells of one column."""
-        return [line.cells[index] for line in self.lines]
-
     def lines_by_key(self) -> dict[Any, Line]:
         """Return the lines under keys that identify their methods in the tables of other datasets too."""
         lines, seen = {}, Counter[tuple[str, str, str]]()

@@ -73,9 +73,9 @@ class Rows:
     conditions: dict[str, Conditions]
     records: dict[str, CostRecord]
 
-    def of_files(self, names: Collection[str]) -> "Rows":
-        """Return the rows with only the scores of these files."""
-        return self._of_scores(self.scores["file"].isin(names))
+    def of_methods(self, names: Collection[str]) -> "Rows":
+        """Return the rows with only the scores of these methods."""
+        return self._of_scores(self.scores["method"].isin(names))
 
     def of_run(self, metrics: Mapping[str, Collection[str]], *, is_timed: bool) -> "Rows":
         """Return the rows with only some `metrics` of each score file, and with or without their runtimes."""

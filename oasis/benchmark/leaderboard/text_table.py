@@ -29,7 +29,6 @@ _LEADS = {
     UNTESTED: "Best, with too few clips for a significance test",
     UNDECIDED: "Best in the sample, which is too small to be sure",
 }
-_COSTS = {BUSY: SIGNS[BUSY]}
 _NUMBERS = {
     "±": "The number after ± is the 95 % bound of the sampling error",
     "≈": "A number after ≈ is an estimate that has no error bound",
@@ -110,9 +109,8 @@ def _notes(table: BoardTable) -> Iterator[str]:
                 columns[title].append(name)
         if columns:
             yield f"{start}: " + "; ".join(f"{title} in {', '.join(won)}" for title, won in columns.items())
-    for sign, start in _COSTS.items():
-        if titles := dict.fromkeys(title for title, _, cell in cells if sign in cell.sign):
-            yield f"{start}: {'; '.join(titles)}"
+    if titles := dict.fromkeys(title for title, _, cell in cells if BUSY in cell.sign):
+        yield f"{SIGNS[BUSY]}: {'; '.join(titles)}"
     if meanings := [text for sign, text in _NUMBERS.items() if any(sign in cell.text for _, _, cell in cells)]:
         yield ". ".join(meanings)
     yield from table.other_means

@@ -2,7 +2,7 @@
 
 import re
 import warnings
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
@@ -169,7 +169,7 @@ class Paper:
         """The results of the run."""
         record = self.selection.record
         of_run = self.stored.of_run(record.metrics, is_timed=record.is_timed)
-        return _of_methods(of_run, {row.name for row in self.selection.rows})
+        return of_run.of_methods({row.name for row in self.selection.rows})
 
     @cached_property
     def titles(self) -> dict[str, str]:
@@ -193,7 +193,7 @@ class Paper:
         order = tuple(row.name for row in rows)
         key = order, tuple(map(id, reported))
         if key not in self._boards:
-            self._boards[key] = paper_table.paper_tables(_of_methods(self.rows, order), order=order, reported=reported)
+            self._boards[key] = paper_table.paper_tables(self.rows.of_methods(order), order=order, reported=reported)
         return self._boards[key]
 
     @property
@@ -204,7 +204,3 @@ class Paper:
     def label(self, table: str) -> str:
         """Return the LaTeX label of a table, by its name."""
         return self.request.tables.by_name[table].label or f"tab:{self.request.name}-{table}"
-
-
-def _of_methods(rows: Rows, names: Collection[str]) -> Rows:
-    return rows.of_files(set(rows.scores["file"][rows.scores["method"].isin(names)]))

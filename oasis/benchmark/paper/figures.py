@@ -73,7 +73,7 @@ def _plots(paper: Paper, ablations: Sequence[Ablation]) -> Iterator[_Drawing]:
     boards, teaser = paper.boards(rows, reported), paper.request.figures.teaser
     timed = [board for board in boards if any(column.key == "time" for column in board.columns)]
     wanted = [(f"quality-time-{_stem(board)}", board, "", "time") for board in timed]
-    for board in _teaser_board(boards, teaser.dataset):
+    if board := next((one for one in boards if not teaser.dataset or styling.is_named(one, teaser.dataset)), None):
         wanted.append(("teaser", board, teaser.metric, "time" if teaser.cost == "runtime" and timed else "flops"))
     for name, board, metric, cost in wanted:
         yield from _plot_of_costs(name, board, metric, cost, reported, is_asked=teaser != type(teaser)())
@@ -107,16 +107,13 @@ def _stem(board: BoardTable) -> str:
     return file_name(board.name.removesuffix(datasets.ESTIMATES))
 
 
-def _teaser_board(boards: Sequence[BoardTable], dataset: str) -> list[BoardTable]:
-    return [board for board in boards if not dataset or styling.is_named(board, dataset)][:1]
-
-
 def _pictures(paper: Paper, cutter: Cutter) -> Iterator[_Drawing]:
     figures, record = paper.request.figures, paper.selection.record
     titles = {row.name: paper.titles.get(row.name, row.title) for row in paper.chosen(figures.methods, "figures")[0]}
     in_order = [board.name for board in paper.main_boards if board.name in record.clips]
-    regions = _placed(figures.comparison, record, cutter) if figures.comparison else None
-    if regions is None:
+    if figures.comparison:
+        regions = _placed(figures.comparison, record, cutter)
+    else:
         regions = list(filter(None, (cutter.placed(Region(dataset)) for dataset in in_order)))
     scenes = [(region, scene) for region in regions if (scene := cutter.scene(region, titles, over_time=False))]
     counts = Counter[str]()

@@ -437,7 +437,7 @@ def test_a_reported_value_does_not_join_a_column_that_skips_frames(tmp_path: Pat
     root = board_rows.board(tmp_path, {"one": [0.25]}, measure="dists@pyiqa-every10")
     reported = [ReportedRow(method="Theirs", dataset="", source="", values={heading: "0.125"})]
     (table,) = paper_table.paper_tables(rows.load(root / "results", root / "methods"), reported=reported)
-    texts = {column.name: [cell.text for cell in table.cells_of(i)] for i, column in enumerate(table.columns)}
+    texts = {column.name: [cell.text for cell in cells.values()] for column, cells in table.columns_with_cells()}
     assert texts["DISTS (1 frame in 10)"] == ["", "0.2500"]
     assert texts["DISTS"] == ["0.125", ""]
 

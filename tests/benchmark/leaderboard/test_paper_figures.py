@@ -39,7 +39,7 @@ def test_the_papers_values_get_the_papers_marks_and_a_labelled_teaser() -> None:
     (table,) = paper_table.printed_tables(oasis_paper.reported_tables(scores))
     marks = {}
     for index, column in enumerate(table.columns):
-        cells = list(enumerate(table.cells_of(index), start=1))
+        cells = list(enumerate((line.cells[index] for line in table.lines), start=1))
         numbers = [number for number, cell in cells if cell.best] + [number for number, cell in cells if cell.second]
         marks[column.dataset, column.name] = "".join(map(str, numbers))
     expected = dict(zip(marks, " ".join(MARKS_OF_THE_PAPER.values()).split(), strict=True))
