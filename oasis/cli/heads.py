@@ -1,4 +1,4 @@
-"""The commands `profile`, `plot` and `describe`."""
+"""The commands `profile`, `route`, `plot` and `describe`."""
 
 import argparse
 import os
@@ -9,7 +9,7 @@ from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
-from oasis.cli import route, scripts
+from oasis.cli import scripts
 from oasis.cli.models import add_model_options, model_options, model_text
 from oasis.cli.options import (
     BACKEND_HELP,
@@ -91,7 +91,22 @@ def add(commands: Commands) -> None:
                              but autoencoders and text encoders)
     """)
     add_model_options(profile)
-    route.add(commands)
+    add_command(commands, _route).add_usage("""
+        heads_csv FILE      heads.csv written by `oasis profile` or `oasis harm`, or summaries.csv
+        --rule RULE|all     how to assign a pattern to each head (default: as for `oasis profile`); `all` compares the
+                            rules at equal cost and writes nothing; otherwise one of: RULES
+        --out OUT.json      output file (default: routing.json next to FILE); an earlier one moves to replaced-N
+        --statistic NAME    loss to minimise: kl_mean (default), kl_p50, kl_p95, kl_rel, out_err, or importance (output
+                            error estimated from gradients; needs `oasis profile --importance`); with --harms:
+                            latent_mse (default), latent_mse_rel, pixel_mse or psnr_y_loss
+        [using the files of `oasis harm`]
+        --harms FILE        harms.csv: minimise the output error measured by ablation
+        --changes FILE      changes.csv: minimise the change of what heads add to the residual stream
+        --latency FILE      latency.csv: count cost in seconds instead of FLOPs
+        [for inference engines]
+        --dense-layers INT  also write dense_layers.json: this many layers to keep dense, namely those that lose most
+                            when all their heads are restricted
+    """)
     add_command(commands, _plot).add_usage("""
         folder PATH   a heads.csv, or a folder written by `oasis profile`, `harm`, `frontier` or `study`
         --out PLACE   figure to write for a heads.csv: .png, .svg or .pdf (default: its name with .png)
@@ -108,13 +123,16 @@ def _profile(args: argparse.Namespace) -> None:
     A script runs as it is: oasis profile -- python infer.py input output
     """
     table, out, next_command = scripts.profile_script(args) if scripts.is_requested(args) else _profile_model(args)
-    _print_answer(out, next_command)
-    route.print_routing(table)
-    if args.summaries:
-        from oasis.routing.candidates import ROUTING_FILE
+    from oasis.cli.route import print_routing
+    from oasis.heads.profile.answer import read_answer
+    from oasis.routing.candidates import ROUTING_FILE
 
+    answer = read_answer(out)
+    print(*replace(answer, command=answer.command and next_command).lines(TEXT_WIDTH), "", sep="\n")
+    print_routing(table)
+    if args.summaries:
         print(f"\n{ROUTING_FILE}:")
-        route.print_routing(RoutingTable.load(out / ROUTING_FILE))
+        print_routing(RoutingTable.load(out / ROUTING_FILE))
     _print_findings(out)
 
 
@@ -170,13 +188,6 @@ def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:
     return ("oasis", "bench", *dense, "--method", f"routed={args.model}", *options, "--routing")
 
 
-def _print_answer(out: Path, next_command: str) -> None:
-    from oasis.heads.profile.answer import read_answer
-
-    answer = read_answer(out)
-    print(*replace(answer, command=answer.command and next_command).lines(TEXT_WIDTH), "", sep="\n")
-
-
 def _print_findings(out: Path) -> None:
     """Print the findings at the top of a run's page and where to open it; without a page, where the tables are."""
     from oasis.core.pages.sections import SECTION_FILE, read_section
@@ -188,6 +199,17 @@ def _print_findings(out: Path) -> None:
     untrained = [] if section.trained else ["UNTRAINED WEIGHTS: these numbers say nothing about a trained model."]
     findings = [textwrap.fill(text, TEXT_WIDTH, break_on_hyphens=False) for text in (*untrained, *section.answer)]
     print("", *findings, "", f"Open {out / 'index.html'} (heads.csv and routing.json are next to it)", sep="\n")
+
+
+def _route(args: argparse.Namespace) -> None:
+    """Assign a pattern to each head from measured statistics.
+
+    Reads heads.csv, writes routing.json, and prints the attention mass that each restricted head loses. The default
+    rule meets a FLOP budget at any loss; threshold:tau=0.5 restricts only heads that are already local.
+    """
+    from oasis.cli.route import route
+
+    route(args)
 
 
 def _plot(args: argparse.Namespace) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis.cli import scripts, settings, traces, vary
+from oasis.cli import scripts, traces, vary
 from oasis.cli.cost_files import short_name
 from oasis.cli.flops import oasis_config, parse_model, routing_of_oasis, with_routing
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec
@@ -69,6 +69,8 @@ def _memory(args: argparse.Namespace) -> int:
     """
     sizes = list(dict.fromkeys(size.strip() for text in args.size for size in text.split(","))) or [DEFAULT_SIZE]
     if args.vary or len(sizes) > 1:
+        from oasis.cli import settings  # imports Matplotlib and pandas
+
         return settings.compare(args, sizes, _check_options, _record)
     (args.size,) = sizes
     _analyze(args)

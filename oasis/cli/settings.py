@@ -9,7 +9,6 @@ import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from oasis.cli import traces
 from oasis.cli.values import parse_sizes
@@ -22,13 +21,20 @@ from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError, one_line
 from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpus
-
-if TYPE_CHECKING:
-    from oasis.profiling.idle.settings import SettingCosts
-    from oasis.profiling.trace.model import Trace
+from oasis.profiling.idle.settings import (
+    RESULT_COLUMNS,
+    SIZE_COLUMNS,
+    Comparison,
+    SettingCosts,
+    write_page,
+    write_table,
+)
+from oasis.profiling.scripts.cost_table import redundancy_of_trace, table_of_trace
+from oasis.profiling.trace import file
+from oasis.profiling.trace.model import Trace
 
 Check = Callable[[argparse.Namespace], object]
-Record = Callable[[argparse.Namespace, list[Gpu]], "Trace"]
+Record = Callable[[argparse.Namespace, list[Gpu]], Trace]
 
 
 def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record: Record) -> int:
@@ -39,8 +45,6 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
     Raises:
         UserError: If the options are wrong, before anything runs; or if no setting could be recorded.
     """
-    from oasis.profiling.idle.settings import Comparison, write_page, write_table
-
     planned = list(_planned(args, sizes))
     check(planned[0][1])
     gpus = load_gpus(args.gpu) if args.gpu else []
@@ -71,10 +75,8 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
     return 0 if len(comparison.recorded) == len(done) else 1
 
 
-def _planned(args: argparse.Namespace, sizes: Sequence[str]) -> Iterator[tuple["SettingCosts", argparse.Namespace]]:
+def _planned(args: argparse.Namespace, sizes: Sequence[str]) -> Iterator[tuple[SettingCosts, argparse.Namespace]]:
     """Yield each setting with the arguments that record it."""
-    from oasis.profiling.idle.settings import RESULT_COLUMNS, SIZE_COLUMNS, SettingCosts
-
     if traces.is_requested(args):
         raise UserError(f"the trace {args.model} has one setting and one size; pass the model itself to compare others")
     if args.save_trace:
@@ -115,11 +117,8 @@ def _result_folder(args: argparse.Namespace) -> Path:
     return check_result_folder(out, "memory --vary")
 
 
-def _keep(setting: "SettingCosts", trace: "Trace", gpus: Sequence[Gpu], out: Path) -> "SettingCosts":
+def _keep(setting: SettingCosts, trace: Trace, gpus: Sequence[Gpu], out: Path) -> SettingCosts:
     """Save a recording, and return its setting with the figures."""
-    from oasis.profiling.scripts.cost_table import redundancy_of_trace, table_of_trace
-    from oasis.profiling.trace import file
-
     result = redundancy_of_trace(trace, gpus)
     flops = result.estimates[0][0].count.total if gpus else table_of_trace(trace).total.flops or 0
     words = re.sub(r"[^A-Za-z0-9.]+", "-", setting.label).strip("-.")[:60]
