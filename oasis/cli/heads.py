@@ -174,7 +174,7 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> s
     # Threads, because processes would take seconds to import torch.
     with ThreadPoolExecutor(args.workers) if is_parallel else nullcontext() as pool:
         table = profiling.profile(profile_request, out, pool, rendered)
-    return scripts.Profiled.with_bench_command(table, out, profile_request.bench, has_summaries=args.summaries)
+    return table, out, scripts.with_best_routing(profile_request.bench, out, has_summaries=args.summaries)
 
 
 def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:

@@ -6,7 +6,6 @@ import itertools
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -28,18 +27,8 @@ if TYPE_CHECKING:
     from oasis.model.checkpoint import LoadedWeights
 
 
-@dataclass(frozen=True, kw_only=True)
-class FrameSelection:
-    """The frames to repair (None: the detected ones), the frames to keep, and whether to always write the output."""
-
-    requested: set[int] | None
-    excluded: set[int]
-    always: bool
-
-    def by_option(self) -> dict[str, set[int]]:
-        """Return the frames that each option names, if it was given."""
-        options = {"--frames": self.requested, "--keep": self.excluded}
-        return {option: frames for option, frames in options.items() if frames}
+FrameSelection = Mapping[str, set[int]]
+"""The frames that --frames and --keep name, by each of these options that was given."""
 
 
 def add(commands: Commands) -> None:
@@ -68,11 +57,8 @@ def _repair(args: argparse.Namespace) -> int:
     The output is a lossless .mkv. A .mp4 or .mov output is smaller, but re-encodes every frame. If no frame is
     degraded, nothing is written unless --always is given.
     """
-    selection = FrameSelection(
-        requested=None if args.frames is None else parse_frame_ranges(args.frames),
-        excluded=set() if args.keep is None else parse_frame_ranges(args.keep, "--keep"),
-        always=args.always,
-    )
+    ranges = {"--frames": args.frames, "--keep": args.keep}
+    selection = {option: parse_frame_ranges(text, option) for option, text in ranges.items() if text is not None}
 
     from oasis.data import outputs
     from oasis.extras.repair.run import RECORD
@@ -80,8 +66,8 @@ def _repair(args: argparse.Namespace) -> int:
 
     naming = outputs.OutputNaming(record=RECORD, output="repaired_sha256", beside=_default_output)
     pairs = outputs.assign_output_paths([args.input, *args.output], naming, overwrite=args.overwrite)
-    if selection.by_option() and len(pairs) > 1:
-        option = next(iter(selection.by_option()))
+    if selection and len(pairs) > 1:
+        option = next(iter(selection))
         raise UserError(
             f"{option} selects frames of a single video, but {len(pairs)} videos were given; pass one at a time"
         )
@@ -97,7 +83,7 @@ def _repair(args: argparse.Namespace) -> int:
         with batch.catch_failure(path):
             # Its page may replace that of an earlier output.
             may_replace = args.overwrite or naming.read_record(out) is not None
-            _repair_video(path, out, selection, load, may_replace=may_replace, overwrite=args.overwrite)
+            _repair_video(args, path, out, selection, load, may_replace=may_replace)
     for folder in {out.parent for out in pairs.values()} if not args.output else ():
         if not any(folder.iterdir()):  # made for videos of which none had bad frames
             folder.rmdir()
@@ -105,13 +91,13 @@ def _repair(args: argparse.Namespace) -> int:
 
 
 def _repair_video(
+    args: argparse.Namespace,
     path: Path,
     out: Path,
     selection: FrameSelection,
     load: "Callable[[], LoadedWeights]",
     *,
     may_replace: bool,
-    overwrite: bool,
 ) -> None:
     """Repair one video, and say what was found and done."""
     from oasis.data.video import stills
@@ -133,8 +119,8 @@ def _repair_video(
             "repair them"
         )
         print("\n".join(f"{path}: {line}" for line in [*describe_bad_frames(source, skipped), advice]))
-    if not bad and not selection.always:
-        which = "other degraded frames" if skipped or selection.excluded else "degraded frames"
+    if not bad and not args.always:
+        which = "other degraded frames" if skipped or "--keep" in selection else "degraded frames"
         print(
             f"{path}: no {which} were found, so nothing was written; use --frames to select frames, or --always to "
             "write the output anyway"
@@ -143,7 +129,7 @@ def _repair_video(
     for line in describe_bad_frames(source, bad):
         print(line)
     scene_starts = survey.scenes_without(bad, len(source.times))
-    job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=scene_starts, overwrite=overwrite)
+    job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=scene_starts, overwrite=args.overwrite)
     files.check_overwrite([job.page], may_replace=lambda page: may_replace)
     _run_job(load(), job)
 
@@ -152,7 +138,7 @@ def _check_numbers(source: "Source", selection: FrameSelection) -> None:
     """Raise UserError if an option selects a frame beyond the end of the video."""
     last = len(source.times) - 1
     names = f" ({source.names[0]} to {source.names[-1]})" if source.names else ""
-    for option, frames in selection.by_option().items():
+    for option, frames in selection.items():
         if max(frames) > last:
             raise UserError(f"{option} includes frame {max(frames)}, but {source.path} has frames 0 to {last}{names}")
 
@@ -165,10 +151,10 @@ def _choose_frames(
 
     defects = dict(detected) | dict.fromkeys(missing, MISSING) | dict.fromkeys(source.broken, DAMAGED)
     too_long = {number for run in runs_of(source.broken) if len(run) > LONGEST_DEFECT for number in run}
-    chosen = defects.keys() - too_long if selection.requested is None else selection.requested
-    chosen = (chosen - selection.excluded).union(missing)
+    kept = selection.get("--keep", set())
+    chosen = (selection.get("--frames", defects.keys() - too_long) - kept).union(missing)
     bad = {number: defects.get(number, "named by --frames") for number in sorted(chosen)}
-    return bad, dict.fromkeys(too_long - chosen - selection.excluded, DAMAGED)
+    return bad, dict.fromkeys(too_long - chosen - kept, DAMAGED)
 
 
 def _run_job(loaded: "LoadedWeights", job: "RepairJob") -> None:
@@ -192,7 +178,7 @@ def _run_job(loaded: "LoadedWeights", job: "RepairJob") -> None:
     print(f"{job.out}  {len(job.bad)} of {len(job.source.times)} frames restored, {others}{state}{link}")
 
 
-def parse_frame_ranges(text: str, option: str = "--frames") -> set[int]:
+def parse_frame_ranges(text: str, option: str) -> set[int]:
     """Parse numbers of frames, such as 7,120-131."""
     frames: set[int] = set()
     for part in text.split(","):

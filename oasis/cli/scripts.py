@@ -8,7 +8,7 @@ import shlex
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from oasis.benchmark.methods.script_spec import ScriptSpec, is_script, split_assignments
 from oasis.cli.cost_files import CostFiles, short_name
@@ -60,27 +60,15 @@ _PROFILE = (
 _ONLY_FOR_SCRIPTS = ("clone", "python", "part", "exclude", "include", "writable")
 
 
-class Profiled(NamedTuple):
-    """A finished profile.
+Profiled = tuple[RoutingTable, Path, str]
+"""A profile's routing, its folder, and the next command, with the paths and secrets that the folder leaves out."""
 
-    Attributes:
-        table: Its routing.
-        folder: Its results.
-        next_command: The command to run next, with the user's own paths and secrets, which the folder leaves out.
-    """
 
-    table: RoutingTable
-    folder: Path
-    next_command: str
+def with_best_routing(words: Sequence[str], folder: Path, *, has_summaries: bool) -> str:
+    """Return the command that is `words`, followed by the path of a profile's best routing."""
+    from oasis.heads.profile.answer import FILES, ROUTED, SUMMARIES
 
-    @classmethod
-    def with_bench_command(
-        cls, table: RoutingTable, folder: Path, words: Sequence[str], *, has_summaries: bool
-    ) -> "Profiled":
-        """Return a profile whose next command is `words`, followed by the path of its best routing."""
-        from oasis.heads.profile.answer import FILES, ROUTED, SUMMARIES
-
-        return cls(table, folder, shlex.join([*words, str(folder / FILES[SUMMARIES if has_summaries else ROUTED])]))
+    return shlex.join([*words, str(folder / FILES[SUMMARIES if has_summaries else ROUTED])])
 
 
 def is_requested(args: argparse.Namespace) -> bool:
@@ -233,13 +221,13 @@ def profile_script(args: argparse.Namespace) -> Profiled:
         check_result_folder(out, "profile")
         if args.script is None:
             table = profile.profile_script(programs, request, out, functools.partial(_held_out, args, cleanup))
-            return Profiled.with_bench_command(table, out, request.bench, has_summaries=args.summaries)
+            return table, out, with_best_routing(request.bench, out, has_summaries=args.summaries)
         typed = _typed_command(args)
         programs[0].clip, programs[0].frames = typed.clip_names, typed.clip
         request.thumbnails.update(typed.thumbnails())
         comparing = functools.partial(_comparing_command, args, typed)
         table = profile.profile_script(programs, request, out, comparing_command=comparing)
-        return Profiled(table, out, comparing())
+        return table, out, comparing()
 
 
 def _selection(args: argparse.Namespace) -> "ClipSelection":
