@@ -45,15 +45,9 @@ _OASIS_OPTIONS = ("tile", "backend", "kernel_tile", "rule")
 def add(commands: Commands) -> None:
     """Add the command."""
     parser = add_command(commands, _flops)
-    parser.add_argument(
-        "--model",
-        default="tiny",
-        type=parse_model,
-        help=(
-            f"{MODEL_HELP}; or an OASIS preset, which needs no weights: {', '.join(PRESETS)}; or "
-            f"{scripts.MODEL_HELP}; or {traces.MODEL_HELP}"
-        ),
-    )
+    presets = f"an OASIS preset, which needs no weights: {', '.join(PRESETS)}"
+    model_help = f"{MODEL_HELP}; or {presets}; or {scripts.MODEL_HELP}; or {traces.MODEL_HELP}"
+    parser.add_argument("--model", default="tiny", type=parse_model, help=model_help)
     parser.add_usage(f"""
         --size TxHxW=33x180x320  frames, height and width of the low-quality input
         --data FOLDER       really run on this clip, or on the first of this folder, for a script or for a model whose

@@ -41,12 +41,7 @@ MAX_DEFAULT_WORKERS = 4
 def add(commands: Commands) -> None:
     """Add the subcommand."""
     parser = add_command(commands, _redundancy)
-    parser.add_argument(
-        "--model",
-        default="tiny",
-        type=parse_model,
-        help=MODEL_HELP,
-    )
+    parser.add_argument("--model", default="tiny", type=parse_model, help=MODEL_HELP)
     parser.add_usage(f"""
         --data CLIPS       LQ clips: a video, a folder of frames, or a folder of clips (default: the built-in clips)
         --gt PATH          their ground truth, with the same names; given alone, it is downscaled to make the LQ clips
