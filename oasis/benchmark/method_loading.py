@@ -19,7 +19,6 @@ from oasis.benchmark.methods.script_spec import RECIPES, ScriptSpec
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import files
-from oasis.core.pages.html import file_name
 from oasis.core.runs.user_code import split_reference
 from oasis.errors import UserError, suggest_word
 from oasis.networks.loader import LoadedModel, Routing
@@ -60,10 +59,9 @@ def load(
     kind, source, title, device = kind_of(entry), entry.source, entry.title, request.chosen_device
     overrides = Overrides(entry.dtype, entry.tile, routing)
     if kind == "object":
-        title = title or default_title(source)
-        return [FunctionMethod(file_name(title), title, source, device, entry.version, overrides, store)]
+        return [FunctionMethod(title or default_title(source), source, device, entry.version, overrides, store)]
     if kind == "command":
-        command = CommandMethod("", title, ScriptSpec.from_options(source, **entry.setup), store)
+        command = CommandMethod(title, ScriptSpec.from_options(source, **entry.setup), store)
         command.rules = entry.names
         command.script.time_limit = request.timeout
         if routing:
@@ -72,12 +70,9 @@ def load(
     if entry.setup or split_reference(source) or _is_reduced_user_code(source):
         spec = _spec_of(entry)
         title = title or default_title(spec.source if split_reference(source) else spec.weights or source)
-        return [IsolatedMethod(file_name(title), title, spec, device, overrides, store, request.timeout)]
+        return [IsolatedMethod(title, spec, device, overrides, store, request.timeout)]
     if kind == "outputs":
-        title = title or Path(source).resolve().stem
-        outputs = OutputsMethod(file_name(title), title, Path(source))
-        outputs.rules = entry.names
-        return [outputs]
+        return [OutputsMethod(title or Path(source).resolve().stem, Path(source), entry.names)]
     choices = network_choices.choose_networks(source, request.model, heads)
     return [NetworkMethod(choice, device, overrides, store) for choice in _renamed(choices, title)]
 
@@ -119,4 +114,4 @@ def _renamed(choices: list[network_choices.NetworkChoice], title: str) -> list[n
     if not title:
         return choices
     titles = [title] if len(choices) == 1 else [f"{title}-dense", f"{title}-routed"]
-    return [replace(choice, name=file_name(label), title=label) for choice, label in zip(choices, titles, strict=True)]
+    return [replace(choice, name=label, title=label) for choice, label in zip(choices, titles, strict=True)]

@@ -96,7 +96,7 @@ def test_a_name_that_fits_two_clips_needs_a_rule(match: Match) -> None:
 
 def test_the_outputs_of_another_dataset_are_not_taken(match: Match, tmp_path: Path) -> None:
     match("REDS4/000_x4 run/001_x4", "")
-    method = OutputsMethod("m", "m", tmp_path)
+    method = OutputsMethod("m", tmp_path)
     list(method.prepare([Dataset(card=cards.load("videolq"), clips=("000", "001"), gt_paths={}, inputs={})]))
     assert method.paths == {"videolq": {"001": tmp_path / "run/001_x4"}}
 
@@ -117,7 +117,7 @@ def vid4(name: str) -> Dataset:
 
 def test_each_input_gets_the_outputs_that_name_it(match: Match, tmp_path: Path) -> None:
     match("Vid4/BIx4/city Vid4/BDx4/city", "")
-    method = OutputsMethod("m", "m", tmp_path)
+    method = OutputsMethod("m", tmp_path)
     list(method.prepare([vid4("bi"), vid4("bd")]))
     assert [paths["city"].parent.name for paths in method.paths.values()] == ["BIx4", "BDx4"]
 
@@ -125,7 +125,7 @@ def test_each_input_gets_the_outputs_that_name_it(match: Match, tmp_path: Path) 
 def test_one_file_is_never_the_output_for_two_inputs(match: Match, tmp_path: Path) -> None:
     match("Vid4/city", "")
     with raises_about("ambiguous vid4-bi vid4-bd"):
-        list(OutputsMethod("m", "m", tmp_path).prepare([vid4("bi"), vid4("bd")]))
+        list(OutputsMethod("m", tmp_path).prepare([vid4("bi"), vid4("bd")]))
 
 
 def test_scoring_uses_the_same_matcher(match: Match, tmp_path: Path) -> None:

@@ -55,7 +55,7 @@ store_of = functools.cache(ResultStore)
 
 
 def method_of(source: str, **options: object) -> CommandMethod:
-    return CommandMethod("m", "m", ScriptSpec(source, **options), store_of(Path.cwd()))
+    return CommandMethod("m", ScriptSpec(source, **options), store_of(Path.cwd()))
 
 
 def assert_copies(method: CommandMethod, *clips: BenchClip) -> None:

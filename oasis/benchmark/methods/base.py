@@ -17,6 +17,7 @@ from oasis.benchmark.store import output_files
 from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.benchmark.store.records import OutputRecord
 from oasis.core import runs
+from oasis.core.pages.html import file_name
 from oasis.core.provenance import code_version
 from oasis.core.provenance.identity import Identity
 from oasis.core.runs.formatting import list_names
@@ -66,8 +67,8 @@ class Method(ABC):
     """The routing with which it runs."""
     skipped_sets: frozenset[str] = frozenset()
 
-    def __init__(self, name: str, title: str) -> None:
-        self.name = name
+    def __init__(self, title: str) -> None:
+        self.name = file_name(title)
         self.title = title
         self.run = secrets.token_hex(8)
 

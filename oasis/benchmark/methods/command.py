@@ -31,7 +31,6 @@ from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import files, runs
-from oasis.core.pages.html import file_name
 from oasis.core.progress import logger
 from oasis.core.provenance import code_version
 from oasis.core.provenance.identity import Identity
@@ -74,9 +73,9 @@ class CommandMethod(Method):
     given_routing: Routing | None = None
     """The value of --routing."""
 
-    def __init__(self, name: str, title: str, spec: ScriptSpec, results: ResultStore) -> None:
+    def __init__(self, title: str, spec: ScriptSpec, results: ResultStore) -> None:
         self.script = Script(spec)
-        super().__init__(name or file_name(title or self.script.title), title or self.script.title)
+        super().__init__(title or self.script.title)
         if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
             raise UserError(f"SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2")
         self.takes_many_clips = self.script.takes_many_clips

@@ -45,8 +45,8 @@ class ModelMethod(Method):
 
     summary: ModelSummary
 
-    def __init__(self, name: str, title: str, device: str, overrides: Overrides, results: ResultStore) -> None:
-        super().__init__(name, title)
+    def __init__(self, title: str, device: str, overrides: Overrides, results: ResultStore) -> None:
+        super().__init__(title)
         self.device = device
         self.overrides = overrides
         self.results = results

@@ -15,6 +15,7 @@ from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.network_choices import NetworkChoice
 from oasis.benchmark.methods.protocol import Overrides
 from oasis.benchmark.store.store import ResultStore
+from oasis.core.pages.html import file_name
 from oasis.core.runs import limits
 from oasis.data.cards.methods import MethodCard
 from oasis.model.loading import NO_ROUTING, select_routing
@@ -43,7 +44,8 @@ class NetworkMethod(ModelMethod):
 
     def __init__(self, choice: NetworkChoice, device: str, overrides: Overrides, results: ResultStore) -> None:
         overrides = replace(overrides, routing=choice.routing or overrides.routing)
-        super().__init__(choice.name, choice.title, device, overrides, results)
+        super().__init__(choice.title, device, overrides, results)
+        self.name = file_name(choice.name)
         self.choice = choice
 
     @cached_property

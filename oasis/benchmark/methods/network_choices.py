@@ -1,14 +1,13 @@
 """The networks that OASIS loads without user code: OASIS, published networks, and weight files."""
 
 import os
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
 from oasis import networks
 from oasis.benchmark.methods.protocol import diffusion_dtype
 from oasis.benchmark.methods.routing_notes import routed_title
-from oasis.core.pages.html import file_name
 from oasis.data import weights
 from oasis.data.cards.methods import MethodCard
 from oasis.heads.loaded_routing import route_loaded
@@ -154,8 +153,7 @@ def choose_networks(name: str, model: str, heads: Path) -> list[NetworkChoice]:
         model: The model that "oasis" stands for, dense and routed.
         heads: The folder of its head profile, whose routing is used if the model has none of its own.
     """
-    choices = _oasis_methods(model, heads) if name == "oasis" else [_method_by_name(name)]
-    return [replace(choice, name=file_name(choice.name)) for choice in choices]
+    return _oasis_methods(model, heads) if name == "oasis" else [_method_by_name(name)]
 
 
 def _oasis_methods(model: str, heads: Path) -> list[NetworkChoice]:

@@ -25,11 +25,11 @@ class OutputsMethod(Method):
     """A folder of existing outputs, laid out as SET/CLIP, or as CLIP if the dataset is unambiguous."""
 
     gets_input = False
-    rules: Sequence[str] = ()
-    """The values of --names."""
 
-    def __init__(self, name: str, title: str, folder: Path) -> None:
-        super().__init__(name, title)
+    def __init__(self, title: str, folder: Path, rules: Sequence[str] = ()) -> None:
+        """`rules` are the values of --names."""
+        super().__init__(title)
+        self.rules = rules
         self.folder = folder
         self.paths: dict[str, dict[str, Path]] = {}
         self._hashes: dict[str, str] = {}

@@ -58,16 +58,9 @@ class FunctionMethod(_PythonMethod):
     runs_in_caller = True
 
     def __init__(
-        self,
-        name: str,
-        title: str,
-        function: Any,
-        device: str,
-        version: str | None,
-        overrides: Overrides,
-        results: ResultStore,
+        self, title: str, function: Any, device: str, version: str | None, overrides: Overrides, results: ResultStore
     ) -> None:
-        super().__init__(name, title, device, overrides, results)
+        super().__init__(title, device, overrides, results)
         if self.routing and isinstance(function, LoadedModel):  # routing changes a model
             function = replace(function, model=copy_module(function.model))
         self.loaded = _load(function, title, device, overrides.dtype, self.routing, isolated=False)
@@ -78,7 +71,7 @@ class FunctionMethod(_PythonMethod):
             weights=self.loaded.weights_sha256,
             convention=convention_of(self.loaded.model),
         )
-        parts = {**summary.parts, label: key, "its name": name}  # several functions may share a version
+        parts = {**summary.parts, label: key, "its name": self.name}  # several functions may share a version
         self.summary = replace(summary, parts=parts, legacy_identity=key)
 
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
@@ -102,7 +95,6 @@ class IsolatedMethod(_PythonMethod):
 
     def __init__(
         self,
-        name: str,
         title: str,
         spec: ModelSpec,
         device: str,
@@ -110,7 +102,7 @@ class IsolatedMethod(_PythonMethod):
         results: ResultStore,
         time_limit: float | None,
     ) -> None:
-        super().__init__(name, title, device, overrides, results)
+        super().__init__(title, device, overrides, results)
         exclusive_gpus.check_free(device, title)
         self.spec = spec
         self._isolated = partial(isolation.call_isolated, time_limit=time_limit)
