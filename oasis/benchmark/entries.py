@@ -38,7 +38,10 @@ SETUP = {
     **dict.fromkeys(("frame_multiple", "output_key"), Kind("a number or a string", str)),
     **dict.fromkeys(("stateful", "redirect_cuda", "align_corners"), variable(options.SWITCH)),
 }
-"""The fields of `ModelSpec` and `ScriptSpec`, which check them further when the method is loaded."""
+"""The fields of `ModelSpec` and `ScriptSpec`, which check them further when the method is loaded.
+
+Records of runs hash them in this order.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)

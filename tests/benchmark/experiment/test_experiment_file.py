@@ -18,7 +18,7 @@ from oasis import ModelSpec, ScriptSpec
 from oasis.benchmark.entries import SETUP, MethodEntry
 from oasis.benchmark.experiment import variables
 from oasis.benchmark.experiment.file import experiment_text, read_experiment
-from oasis.benchmark.experiment.record import RunRecord
+from oasis.benchmark.experiment.record import RunRecord, key_of_entry
 from oasis.benchmark.experiment.storing import StoredExperiment
 from oasis.benchmark.method_selection import with_all_methods
 from oasis.benchmark.request import BenchRequest
@@ -76,6 +76,11 @@ def test_a_mistake_gets_its_line_before_anything_runs(project, text, facts, caps
 
 def test_a_method_takes_all_options_of_a_model_and_of_a_script():
     assert {*SETUP, "source"} == {field.name for spec in (ModelSpec, ScriptSpec) for field in dataclasses.fields(spec)}
+
+
+def test_a_method_keeps_the_key_under_which_runs_have_recorded_it():
+    setup = {"scale": 4, "cell": "frame,state", "layout": "bchw", "weights": "a.pth"}
+    assert key_of_entry(MethodEntry(source="net.py:Net", setup=setup)) == "64a99797376f67cf"
 
 
 def request_of(words, monkeypatch):
