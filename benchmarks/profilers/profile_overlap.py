@@ -52,6 +52,7 @@ from oasis.networks.base import SingleImage
 from oasis.networks.loaded import LoadedModel
 from oasis.score.devices import torch_threads
 from oasis.score.metrics import perceptual, pixel
+from oasis.score.metrics.meter import Frame
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_outputs
 from oasis.upscaling.planning import upscale_file
@@ -146,11 +147,14 @@ def scoring(gt: Path, outputs: list[Path], pairs: int) -> Iterator[tuple[str, fl
         queue = DeviceQueue(seconds, len(METRICS) * pairs, ahead)
 
         def wait(batch: torch.Tensor, *_: object, **__: object) -> torch.Tensor:
-            queue.launch()
+            for _output in range(len(batch)):
+                queue.launch()
             return torch.ones(len(batch))
 
         requests = (ScoreRequest(outputs=path.parent, gt=gt.parent, metrics=",".join(METRICS)) for path in outputs)
+        stack = partial(Frame.batch, device="cpu:0")  # under this name, frames are copied into batches as for a GPU
         with (
+            mock.patch.object(Frame, "batch", lambda images, _: stack(images)),
             mock.patch.dict(pixel.PROTOCOLS, dict.fromkeys(("psnr@y", "ssim@y"), pixel.Protocol(lambda x: x, wait))),
             mock.patch.object(perceptual, "_lpips", lambda name, network, region, batch, gt: wait(batch)),
         ):

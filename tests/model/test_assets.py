@@ -13,6 +13,7 @@ import pandas as pd
 import pytest
 import torch
 from messages import raises_about
+from plain_psnr import psnr_y
 
 from oasis.attention.kernels.masked import pattern_mask
 from oasis.attention.patterns import window
@@ -29,7 +30,6 @@ from oasis.model.oasis import Oasis
 from oasis.routing import FRAME, RoutingTable, decide
 from oasis.routing.heads import read_heads, share_of_specialised_heads
 from oasis.routing.rules import parse_rule
-from oasis.score.metrics import pixel
 from oasis.train import publish
 from oasis.train.stages import PRESETS
 
@@ -134,7 +134,7 @@ def test_a_held_out_clip_scores_as_in_the_file(name: str, row: str) -> None:
         "in-band": publish.remove_in_band_errors,
         row: publish.upscaling_method(load_model(name).model),
     }
-    values = {method: pixel.psnr_y(give(pair), pair.hr) for method, give in methods.items()}
+    values = {method: psnr_y(give(pair), pair.hr) for method, give in methods.items()}
     assert values["bicubic"] + 0.5 < values[row] < values["in-band"]
     for method, value in values.items():
         assert value == pytest.approx(scores[pair.name, method, "psnr_y"], abs=0.02)

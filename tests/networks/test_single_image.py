@@ -9,6 +9,7 @@ import pytest
 import torch
 from einops import rearrange
 from messages import raises_about
+from plain_psnr import psnr_y
 from torch import Tensor
 
 from oasis import networks
@@ -17,7 +18,6 @@ from oasis.data.degrade import stages
 from oasis.data.video.reading import frame_tensors
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.upscaling import upscale
-from oasis.score.metrics import pixel
 
 # Y-PSNR gains over bicubic on one frame of Vid4 calendar (BI x4) and parameters, as the manifest of the weights states
 # them.
@@ -129,4 +129,4 @@ def _tensor(pixels: np.ndarray) -> Tensor:
 
 def _psnr(output: Tensor, reference: Tensor) -> float:
     border = (..., slice(4, -4), slice(4, -4))
-    return float(pixel.psnr_y(output[border], reference[None][border]))
+    return float(psnr_y(output[border], reference[None][border]))

@@ -12,6 +12,7 @@ import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
+from plain_psnr import psnr_y
 
 from oasis.attention.patterns import GLOBAL
 from oasis.core import files
@@ -22,7 +23,6 @@ from oasis.data.video.tensors import frames_to_tensor
 from oasis.model.configs import SMALL_WAN, TINY
 from oasis.model.loading import load_model
 from oasis.routing import RoutingTable
-from oasis.score.metrics import pixel
 from oasis.train import publish
 from oasis.train.publish import correct_in_band_errors, gains, hours_of_stages, render_card
 
@@ -135,7 +135,7 @@ def test_frequencies_below_those_of_the_small_grid_are_corrected_and_no_others(r
 def test_an_upscaled_clip_gains_and_the_ground_truth_is_unchanged(seed: int) -> None:
     generator = torch.Generator().manual_seed(seed)
     have, want = (torch.randint(60, 196, (2, 3, 16, 16), dtype=torch.uint8, generator=generator) for _ in range(2))
-    assert pixel.psnr_y(correct_in_band_errors(have, want, scale=4), want) > pixel.psnr_y(have, want)
+    assert psnr_y(correct_in_band_errors(have, want, scale=4), want) > psnr_y(have, want)
     assert torch.equal(correct_in_band_errors(want, want, scale=4), want)
 
 

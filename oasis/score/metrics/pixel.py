@@ -15,11 +15,10 @@ from torch.nn import functional
 
 from oasis.core.luma import BT601, BT601_LIMITED
 from oasis.data.video import pixels
-from oasis.errors import UserError
 from oasis.score.metrics import sharing
 from oasis.score.metrics.batch import Pixels, grey, row_strips, unit_range, weighted_sum
 from oasis.score.metrics.meter import Frame, Framewise, Result, Score, Setting, batched, known, scored_region
-from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS, pool_psnr, psnr_from_mse
+from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS, pool_psnr
 from oasis.score.registry import find, split_name
 
 DOVE_LUMA = np.array([0.257, 0.504, 0.098])
@@ -300,11 +299,3 @@ def luma(frames: UInt8[Tensor, "t 3 h w"]) -> Float[Tensor, "t h w"]:
     """Return Y of BT.601 in limited range, 16..235, as MATLAB's rgb2ycbcr and BasicSR compute it."""
     weights = torch.tensor(255 * BT601_LIMITED, dtype=torch.float64, device=frames.device)
     return 16 + torch.einsum("tchw,c->thw", frames.double() / 255, weights)
-
-
-def psnr_y(frames: UInt8[Tensor, "t 3 h w"], reference: UInt8[Tensor, "t 3 h w"]) -> float:
-    """Return the mean over frames of the PSNR of limited-range luma in dB, against a peak of 255."""
-    if frames.shape != reference.shape:
-        raise UserError(f"clips of shapes {tuple(frames.shape)} and {tuple(reference.shape)} cannot be compared")
-    mse = (luma(frames) - luma(reference)).square().mean(dim=(1, 2))
-    return float(psnr_from_mse(mse.numpy(force=True), data_range=255).mean())

@@ -19,7 +19,7 @@ from scipy.ndimage import correlate1d
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 from threadpoolctl import threadpool_limits
 
-from oasis.score.metrics import pixel
+from oasis.score.metrics import of_tensors, pixel
 from oasis.score.metrics.meter import Frame, Setting, measure_clip, measure_frames, scored_frames, scored_region
 from oasis.score.metrics.pixel import FLAT_WINDOW, GAUSSIAN_WINDOW
 from oasis.score.registry import WITH_CROP, metrics_of_family, split_name
@@ -444,9 +444,7 @@ def test_psnr_y_of_tensors_equals_skimage_on_matlabs_luma() -> None:
     result, gt = pair(0, 60, 70, frames=2)
     item = [peak_signal_noise_ratio(limited(b), limited(a), data_range=255) for a, b in zip(result, gt, strict=True)]
     tensors = [torch.from_numpy(clip).movedim(-1, 1) for clip in (result, gt)]
-    assert pixel.psnr_y(*tensors) == pytest.approx(np.mean(item), abs=1e-9)
-    with pytest.raises(ValueError, match="cannot be compared"):
-        pixel.psnr_y(tensors[0], tensors[1][:1])
+    assert of_tensors.psnr_y(tensors[0] / 255, tensors[1]) == pytest.approx(np.mean(item), abs=1e-9)
 
 
 def test_luma_of_white_and_black_is_limited_range() -> None:
