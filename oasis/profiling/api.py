@@ -24,7 +24,7 @@ from oasis.profiling.gpu.api import naming_the_line
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.module_costs import format_size
 from oasis.profiling.gpu.other_gpus import check_same_work
-from oasis.profiling.gpu.verdict import Forecast, with_estimates
+from oasis.profiling.gpu.verdict import Forecast
 from oasis.profiling.kinds import NO_KERNELS, expensive_operators, seconds_by_kind
 from oasis.profiling.latency import Latency, measure_latency, profile_call
 from oasis.profiling.table import ATTENTION, CostRow, CostTable, depth_for, is_profile_file
@@ -280,7 +280,7 @@ def _profile(
     frames, height, width = trace.metadata.size
     size = frames, height, width
     count = module_costs.count_trace(trace)
-    costs = module_costs.table_of(trace, count)
+    costs = module_costs.table_of(trace, count, forecasts)
     modules = (row for row in costs.rows if row.type != ATTENTION and (row.flops or row.parameters))
     profile = ModelProfile(
         name=loaded.name,
@@ -294,13 +294,12 @@ def _profile(
         reads_values=trace.metadata.reads_values,
         notes=tuple(costs.notes),
         assumed=loaded.assumed,
+        costs=costs,
         forecast=forecasts[0] if forecasts else None,
         recorded=trace,
     )
-    if forecasts:
-        costs = with_estimates(costs, forecasts, trace.metadata.prefix)
     if not time:
-        return replace(profile, costs=costs)
+        return profile
     model: Any = loaded.model
     largest = max((storage.bytes for run in trace.runs for storage in run.storages if storage.maker), default=0)
     latency = measure_latency(model, size, rounds=rounds, largest_bytes=largest, clip=clip)

@@ -38,20 +38,13 @@ CONTENT_TOLERANCE = 0.01
 """The share by which the FLOPs of real passes may differ, as they do where a top-k of sparse attention has ties."""
 
 
-class DependsOnContent(UserError):
-    """A model does other work on a smooth clip than on noise, so no count holds for all clips of a size.
-
-    Attributes:
-        parameters: The most parameters that it used.
-    """
-
-    def __init__(self, on_noise: FlopCount, on_smooth: FlopCount, size: Size) -> None:
-        super().__init__(
-            f"the model's work depends on the content: at {format_size(size)}, it takes {format_flops(on_noise.total)} "
-            f"for noise, and {format_flops(on_smooth.total)} for a smooth clip. Count it on your own frames, with "
-            "`oasis flops --data CLIP` and without --gpu, or with oasis.profiling.flops.count_flops"
-        )
-        self.parameters = max(on_noise.parameters, on_smooth.parameters)
+def _content_error(on_noise: FlopCount, on_smooth: FlopCount, size: Size) -> UserError:
+    """Return the error for a model that does other work on a smooth clip than on noise, so that no count holds."""
+    return UserError(
+        f"the model's work depends on the content: at {format_size(size)}, it takes {format_flops(on_noise.total)} "
+        f"for noise, and {format_flops(on_smooth.total)} for a smooth clip. Count it on your own frames, with "
+        "`oasis flops --data CLIP` and without --gpu, or with oasis.profiling.flops.count_flops"
+    )
 
 
 @dataclass(frozen=True)
@@ -99,8 +92,7 @@ def trace_clip(model: Any, size: Size) -> Trace:
     """Record one call of a model on a whole clip: on shapes if they show all its FLOPs, and otherwise on noise.
 
     Raises:
-        DependsOnContent: If other frames give another count.
-        UserError: If the model needs values, and the clip is too large for the memory.
+        UserError: If other frames give another count, or if it needs values and the clip is too large for the memory.
     """
     try:
         trace = trace_on_shapes(model, size, ShapeRecorder())
@@ -120,7 +112,7 @@ def trace_on_shapes(model: Any, size: Size, shapes: ShapeRecorder) -> Trace:
     """Record one call of a model on shapes. Where it tests values, it gets those of a small real pass.
 
     Raises:
-        DependsOnContent: If these values decide its work.
+        UserError: If these values decide its work.
         Exception: The model's own error, or NeedsValues, if it needs more than that.
     """
     with warnings.catch_warnings():
@@ -142,7 +134,7 @@ def _checked_answers(model: Any, size: Size) -> Answers:
     if on_shapes.total == on_smooth.total:
         return trial.answers
     if (on_noise := count_pass(model, random_clip(model, larger))).total != on_smooth.total:
-        raise DependsOnContent(on_noise, on_smooth, larger)
+        raise _content_error(on_noise, on_smooth, larger)
     raise NeedsValues("it tests values that change with the size of the clip")
 
 
@@ -190,7 +182,7 @@ def _trace_on_values(model: Any, size: Size, reason: str) -> Trace:
     small = _at_most(call, CHECK)
     on_noise, on_smooth = (count_pass(model, clip_of(model, small)) for clip_of in (random_clip, smooth_clip))
     if not math.isclose(on_noise.total, on_smooth.total, rel_tol=CONTENT_TOLERANCE):
-        raise DependsOnContent(on_noise, on_smooth, small)
+        raise _content_error(on_noise, on_smooth, small)
     check_pass_fits(model, call, f"the model cannot run on shapes alone ({reason})", "; count a smaller --size")
     trace = _trace_calls(model, size, lambda model, call: _record_pass(model, random_clip(model, call)))
     return trace.with_metadata(notes=(f"The model cannot run on shapes alone ({reason}), so it ran on noise.",))

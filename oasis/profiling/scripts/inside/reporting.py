@@ -52,14 +52,7 @@ class CallLog:
         return self._epoch + time.perf_counter()
 
     def add(
-        self,
-        entry: dict[str, Any],
-        start: float,
-        end: float,
-        untimed: float = 0,
-        peak: int = 0,
-        compiled: bool = False,
-        peak_before: int = 0,
+        self, entry: dict[str, Any], start: float, end: float, untimed: float, peak: int, compiled: bool, before: int
     ) -> None:
         """Log a call; see `oasis.profiling.scripts.call_log.FIELDS`. Equal entries are reported once."""
         digest = hashlib.sha256(repr(entry).encode()).digest()
@@ -70,6 +63,4 @@ class CallLog:
             if self._file is None:
                 path = os.path.join(self._settings["out"], call_log.FILE.format(self.process))
                 self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
-            os.write(
-                self._file, call_log.ROW.pack(self._entries[digest], start, end, untimed, peak, compiled, peak_before)
-            )
+            os.write(self._file, call_log.ROW.pack(self._entries[digest], start, end, untimed, peak, compiled, before))
