@@ -7,18 +7,16 @@ are other tokens than their queries, or whose kernel has a mask of its own, are 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
 
 from ..core.versions import zip_strict
-from ..core.versions.pytorch import is_autocast_enabled
 from ..errors import UserError
 from . import diagnostics
 from .calls import AttentionCall
-from .costs import with_costs
 from .diagnostics import MIN_LOG_PROBABILITY, AttentionStatistics
 from .kernels import narrow
 from .kernels.biased import Bias
@@ -335,40 +333,3 @@ def _attend_to_scores(scores: Tensor, value: Tensor) -> tuple[Tensor, Tensor]:
     weights = torch.threshold_((scores - peak).clamp_(min=MIN_LOG_PROBABILITY).exp_(), 1e-30, 0)  # no denormal numbers
     total = weights.sum(-1, keepdim=True)
     return (peak + total.log())[..., 0], weights @ value.to(weights) / total
-
-
-@dataclass
-class HeadProbe:
-    """An observer that collects the `head_statistics` of every layer in one forward pass.
-
-    `head_order` gives each head's index in the checkpoint, per layer (default: their current order). `tick` is called
-    after every layer.
-
-    On a CPU the probe's attention is bit-identical to `scaled_dot_product_attention`, so it is returned for the model
-    to reuse. Set `returns_output` to False if the model uses another kernel. If `bit_identical` is False, the probe
-    may use a faster kernel whose results differ by rounding.
-    """
-
-    patterns: Sequence[Pattern]
-    head_order: Sequence[Sequence[int]] | None = None
-    tick: Callable[[], Any] = lambda: None
-    returns_output: bool = True
-    queries: int | None = None
-    head_rows: list[Row] = field(default_factory=list)
-    profile_rows: list[Row] = field(default_factory=list)
-    text_rows: list[Row] = field(default_factory=list)
-    bit_identical: bool = True
-    adds_costs: bool = False
-
-    def __call__(self, call: AttentionCall) -> Float[Tensor, "b heads n d"] | None:
-        """Record one layer; attention that is not over a grid is ignored."""
-        if call.layer is None:
-            return None
-        *tables, output = head_statistics(call, self.patterns, queries=self.queries, fast=not self.bit_identical)
-        if self.adds_costs:
-            tables[0] = with_costs(call, tables[0])
-        numbers = range(call.query.shape[1]) if self.head_order is None else self.head_order[call.layer]
-        for rows, new in zip_strict((self.head_rows, self.profile_rows, self.text_rows), tables):
-            rows += [row | {"head": numbers[row["head"]]} for row in new]
-        self.tick()
-        return output if self.returns_output and not is_autocast_enabled(call.query.device.type) else None

@@ -9,9 +9,10 @@ import torch
 from jaxtyping import UInt8
 from torch import Tensor
 
-from oasis.attention.calls import CombinedObserver, Observer
-from oasis.attention.costs import grid_columns
-from oasis.attention.statistics import QUERIES, HeadProbe
+from oasis.attention.calls import AttentionCall, CombinedObserver, Observer
+from oasis.attention.costs import grid_columns, with_costs
+from oasis.attention.statistics import QUERIES, LayerStatistics, head_statistics
+from oasis.core.versions.pytorch import is_autocast_enabled
 from oasis.heads.models import ModelAdapter
 from oasis.routing import Pattern
 from oasis.routing.heads import COLUMNS, DENSITY
@@ -42,27 +43,38 @@ def measure_heads(
     queries: int | None = QUERIES,
     beside: Mapping[str, Observer] | None = None,
 ) -> HeadTables:
-    """Run a model on clips (name, RGB 0..255) and return its head statistics.
+    """Run a model on clips (name, RGB 0..255) and return its head statistics, with heads in checkpoint order.
 
     `patterns` must include the model's text tokens, and all clips must have the same token grid. `tick` is called after
-    every layer of every clip. `queries` is as in `HeadProbe`. `beside` maps clip names to additional observers.
+    every layer of every clip. `queries` is as in `head_statistics`. `beside` maps clip names to additional observers.
     """
     info = adapter.description
-    is_sdpa = info.backend in ("folded", "sdpa")
     has_names = getattr(adapter, "is_whole", False)
-    by_layer = itemgetter("layer")  # layers need not run in the order of their numbers
+    layers: list[tuple[int, LayerStatistics]] = []
+
+    def record(call: AttentionCall) -> Tensor | None:
+        """Measure a layer, and let the model reuse the output unless it has a kernel of another kind."""
+        if call.layer is None:
+            return None
+        measured = head_statistics(call, patterns, queries=queries, fast=True)
+        heads = with_costs(call, measured.heads) if has_names else measured.heads
+        layers.append((call.layer, measured._replace(heads=heads, output=None)))
+        tick()
+        is_sdpa = info.backend in ("folded", "sdpa") and not is_autocast_enabled(call.query.device.type)
+        return measured.output if is_sdpa else None
+
     head_rows, profile_rows, text_rows = [], [], []
     for name, frames in clips:
-        recorder = HeadProbe(
-            patterns, info.head_order, tick, is_sdpa, queries, bit_identical=False, adds_costs=has_names
-        )
+        layers.clear()
         with torch.inference_mode():
-            adapter.run(frames, CombinedObserver([recorder, beside[name]]) if beside and name in beside else recorder)
+            adapter.run(frames, CombinedObserver([record, beside[name]]) if beside and name in beside else record)
         columns = {"timestep": info.timestep, "backend": info.backend, **grid_columns(adapter.grid(frames))}
         columns |= {"model": info.name, "weights_sha256": info.weights_sha256, "clip": name}
-        head_rows += [{**columns, **row} for row in sorted(recorder.head_rows, key=by_layer)]
-        profile_rows += [{"clip": name, **row} for row in sorted(recorder.profile_rows, key=by_layer)]
-        text_rows += [{"clip": name, **row} for row in sorted(recorder.text_rows, key=by_layer)]
+        for layer, measured in sorted(layers, key=itemgetter(0)):  # layers need not run in the order of their numbers
+            order = info.head_order[layer]
+            head_rows += [{**columns, **row, "head": order[row["head"]]} for row in measured.heads]
+            profile_rows += [{"clip": name, **row, "head": order[row["head"]]} for row in measured.profiles]
+            text_rows += [{"clip": name, **row, "head": order[row["head"]]} for row in measured.text]
     names = [*COLUMNS, DENSITY]
     return HeadTables(
         joined_rows(pd.DataFrame(head_rows), names) if has_names else pd.DataFrame(head_rows, columns=names),

@@ -7,10 +7,29 @@ import pytest
 import torch
 from torch import Tensor
 
+from oasis.attention.calls import AttentionCall
 from oasis.attention.kernels.masked import pattern_mask
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.statistics import head_statistics
 from oasis.heads.probe import HeadTables
 from oasis.routing import Pattern
+
+
+class Recorder:
+    """An observer that collects the statistics of all queries, and gives the model the output that was measured."""
+
+    def __init__(self, patterns: Sequence[Pattern], *, returns_output: bool = True) -> None:
+        self.patterns, self.returns_output = patterns, returns_output
+        self.head_rows, self.profile_rows, self.text_rows = [], [], []
+
+    def __call__(self, call: AttentionCall) -> Tensor | None:
+        if call.layer is None:
+            return None
+        measured = head_statistics(call, self.patterns, queries=None)
+        self.head_rows += measured.heads
+        self.profile_rows += measured.profiles
+        self.text_rows += measured.text
+        return measured.output if self.returns_output else None
 
 
 def explicit(q: Tensor, k: Tensor, v: Tensor, grid: Grid, patterns: Sequence[Pattern], text: int) -> dict[str, Tensor]:

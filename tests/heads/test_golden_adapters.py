@@ -11,7 +11,7 @@ import torch
 import torch.nn.functional as F
 from diffusers import CogVideoXTransformer3DModel, WanTransformer3DModel
 from mini_pipelines import KINDS, TEXT, forward, transformer
-from reference_statistics import check_statistics
+from reference_statistics import Recorder, check_statistics
 from safetensors.torch import load_file
 from test_routed_pipelines import GRIDS, attending, text_of
 from torch import Tensor, nn
@@ -20,7 +20,6 @@ from wan_golden import DIT_CASES, read
 from oasis.attention.capture.watching import attention_modules
 from oasis.attention.patterns import parse_pattern, window
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.statistics import HeadProbe
 from oasis.heads import watch
 from oasis.heads.probe import HeadTables
 from oasis.networks.pipelines.cogvideox import rotary_positions
@@ -95,7 +94,7 @@ def test_reference_outputs_come_out_under_the_probe(golden: Golden) -> None:
     before = golden.model(**golden.given, return_dict=False)[0]
     layers = list(attention_modules(golden.model))
     order = (tuple(range(golden.model.config.num_attention_heads)),) * len(layers)
-    recorder = HeadProbe(PATTERNS)
+    recorder = Recorder(PATTERNS)
     with watch(golden.model, recorder, layers=layers):
         result = golden.model(**golden.given, return_dict=False)[0]
     assert torch.equal(result, before)
@@ -126,7 +125,7 @@ def test_statistics_are_those_of_the_matrices_that_diffusers_makes(kind: str) ->
     kernel = F.scaled_dot_product_attention
     with attending(lambda layer, *qkv: original_qkv.update({layer: qkv}) or kernel(*qkv), kind):
         model(**model_inputs)
-    recorder = HeadProbe(patterns)
+    recorder = Recorder(patterns)
     with watch(model, recorder, layers=list(attention_modules(model))):
         model(**model_inputs)
     result = HeadTables(recorder.head_rows, recorder.profile_rows, recorder.text_rows)

@@ -5,12 +5,11 @@ import dataclasses
 import numpy as np
 import pytest
 import torch
-from reference_statistics import check_statistics
+from reference_statistics import Recorder, check_statistics
 
 from oasis.attention.patterns import parse_pattern, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
-from oasis.attention.statistics import HeadProbe
 from oasis.heads import probe, watch
 from oasis.heads.maps import attention_maps
 from oasis.heads.models.dit import OasisAdapter, network_input
@@ -77,7 +76,7 @@ def test_uniform_attention_scores_one_relative_to_itself(loaded: LoadedWeights) 
 @pytest.mark.parametrize("returns_output", [False, True])
 def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None:
     adapter = OasisAdapter(load_model("random-tiny"))
-    recorder = HeadProbe(PATTERNS, returns_output=returns_output)
+    recorder = Recorder(PATTERNS, returns_output=returns_output)
     assert torch.equal(adapter.run(clip(h=16, w=16)), adapter.run(clip(h=16, w=16), recorder))
     assert {row["layer"] for row in recorder.head_rows} == set(range(8))
 
@@ -110,7 +109,7 @@ def test_a_head_that_looks_at_the_next_frame_has_its_mass_there() -> None:
         def forward(self, x: torch.Tensor) -> torch.Tensor:  # the last frame has no next one, and looks at the first
             return torch.nn.functional.scaled_dot_product_attention(x, x.roll(1, dims=2), x)
 
-    recorder, model = HeadProbe((FRAME,)), Attention()
+    recorder, model = Recorder((FRAME,)), Attention()
     with watch(model, recorder, tokens={"video": (3, 1, 1)}):
         model(99 * torch.eye(3)[None, None])
     assert {row["dt"]: row["mass"] for row in recorder.profile_rows} == pytest.approx({-2: 1, -1: 0, 0: 0, 1: 1, 2: 0})
