@@ -2,15 +2,12 @@
 
 import itertools
 import math
-import os
-import time
 import warnings
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import psutil
 import torch
 from jaxtyping import Float, UInt8
 from torch import Tensor
@@ -18,6 +15,7 @@ from torch import Tensor
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import KEPT_RECORDS
 from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.timing.load import LoadWatch
 from oasis.core.runs.timing.rounds import MIN_ROUNDS, median_bounds, wall_clock
 from oasis.data import builtin, clips
 from oasis.data.video.tensors import frames_to_tensor
@@ -32,8 +30,6 @@ BUILTIN_CLIPS = ("chelsea-over-flower", "astronaut-over-china")
 """The preferred clip of each split, which has colour and a moving object."""
 UNUSED_SEED = 100
 MAX_SEARCHED_CLIPS = 8
-BUSY_CORES = 0.25
-"""Times are unreliable if other processes take more than this of the cores that the model needs."""
 Pixels = Float[Tensor, "t 3 y x"]
 
 
@@ -113,16 +109,15 @@ def compare_routings(
     # The dense model comes last, so that what remains of the warm-up never flatters a routing.
     setups: dict[str, Callable[[], Forward]] = {name: partial(set_up, name) for name in tables if name not in equals}
     setups |= {name: lambda: set_up(next(turns)) for name in equals[:1]} | {DENSE: partial(set_up, DENSE)}
-    started, others_before = time.monotonic(), _cpu_seconds_of_others()
+    load = LoadWatch("cpu")
     seconds, ratios = rounds_against_dense(setups, rounds, wall_clock(device))
-    taken_cores = (_cpu_seconds_of_others() - others_before) / max(time.monotonic() - started, 1)
-    spare_cores = max((os.cpu_count() or 1) - torch.get_num_threads(), 0)
+    is_busy = load.was_busy()
     ratios |= {name: ratios[equals[0]] for name in equals}
     errors = {name: float((x.double() - outputs[DENSE]).square().mean()) for name, x in (outputs | traced).items()}
     return comparison_record(sample, tables, errors, seconds, ratios, adapter.grid(frames)) | {
         "timed": "whole model" if isinstance(adapter, OasisAdapter | UpscalerAdapter) else "one step and the decoder",
         "rounds": rounds,
-        "busy": taken_cores > spare_cores + BUSY_CORES,
+        "busy": is_busy,
         "replay_differs": replays and not all(torch.allclose(x, outputs[n], atol=1 / 255) for n, x in traced.items()),
     }
 
@@ -176,11 +171,6 @@ def _bounds(values: list[float]) -> tuple[float, float] | None:
     if len(values) >= MIN_ROUNDS:
         return median_bounds(values)
     return (min(values), max(values)) if len(values) > 1 else None
-
-
-def _cpu_seconds_of_others() -> float:
-    machine = psutil.cpu_times()
-    return machine.user + machine.nice + machine.system - time.process_time()
 
 
 def _decoder(adapter: ModelAdapter, frames: Tensor) -> Callable[[Tensor], Pixels]:

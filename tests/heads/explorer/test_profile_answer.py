@@ -151,7 +151,7 @@ def test_without_held_out_frames_the_answer_says_so(root, tmp_path, capsys) -> N
 
 @pytest.mark.parametrize("others", [0, 1e6])
 def test_times_on_a_busy_machine_are_marked(root, tmp_path, monkeypatch, capsys, others: float) -> None:
-    monkeypatch.setattr("oasis.heads.profile.comparison._cpu_seconds_of_others", iter([0, others]).__next__)
+    monkeypatch.setattr("oasis.core.runs.timing.load.LoadWatch._seconds_of_others", iter([0, others]).__next__)
     monkeypatch.setattr("oasis.heads.profile.page.write_page", lambda folder: None)
     assert profile(root, tmp_path, "--rounds 2") == 0
     assert ("UNRELIABLE" in capsys.readouterr().out) == bool(others)
