@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 import torch
-from jaxtyping import Float, UInt8
+from jaxtyping import Float
 from torch import Tensor
 
 from oasis.attention.calls import AttentionCall
@@ -42,16 +42,3 @@ class QueryAttention:
         order = self.adapter.description.head_order
         rows = [self.rows[layer][order[layer].index(head)] for layer, head in heads]
         return torch.stack(rows).view(len(heads), self.grid.t, self.grid.h, self.grid.w).numpy()
-
-
-def attention_maps(
-    adapter: ModelAdapter,
-    frames: UInt8[Tensor, "t 3 h w"],
-    heads: Sequence[tuple[int, int]],
-    query: tuple[int, int, int],
-) -> Float[np.ndarray, "k t h w"]:
-    """Return, for each (layer, head), the attention of the query token at (t, y, x) over the token grid."""
-    attention = QueryAttention(adapter, adapter.grid(frames), query)
-    with torch.inference_mode():
-        adapter.run(frames, attention)
-    return attention.maps(heads)

@@ -11,7 +11,7 @@ from oasis.attention.patterns import parse_pattern, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
 from oasis.heads import probe, watch
-from oasis.heads.maps import attention_maps
+from oasis.heads.maps import QueryAttention
 from oasis.heads.models.dit import OasisAdapter, network_input
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.configs import TINY
@@ -96,7 +96,11 @@ def test_a_routed_model_is_refused(loaded: LoadedWeights) -> None:
 
 def test_attention_rows_are_the_rows_of_the_matrix(loaded: LoadedWeights) -> None:
     layers = projections(loaded)
-    rows = attention_maps(OasisAdapter(loaded), clip(), [(1, 2), (0, 3)], (1, 4, 6))
+    adapter = OasisAdapter(loaded)
+    recorder = QueryAttention(adapter, adapter.grid(clip()), (1, 4, 6))
+    with torch.inference_mode():
+        adapter.run(clip(), recorder)
+    rows = recorder.maps([(1, 2), (0, 3)])
     for row, (layer, head) in zip(rows, [(1, 2), (0, 3)], strict=True):
         query, key, _ = layers[layer]
         whole = (query[0, head] @ key[0, head].T / 12**0.5).softmax(-1).view(3, 5, 7, 3, 5, 7)

@@ -6,7 +6,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from typing import Protocol
 
 from jaxtyping import Float, UInt8
 from torch import Tensor
@@ -34,7 +34,6 @@ PREFIX = "diffusers:"
 """Marks a model's name as the folder of a diffusers pipeline."""
 
 
-@runtime_checkable
 class ModelAdapter(Protocol):
     """Model adapter: a dense model whose heads can be observed and restricted.
 
@@ -75,7 +74,6 @@ class ModelAdapter(Protocol):
         """Return the timesteps of a sampling run with `count` steps."""
 
 
-@runtime_checkable
 class DenseForward(Protocol):
     """The dense forward of one clip, from which heads can be changed."""
 

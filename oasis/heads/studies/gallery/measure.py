@@ -8,6 +8,7 @@ from typing import Any
 import matplotlib
 import numpy as np
 import pandas as pd
+import torch
 from jaxtyping import Float, UInt8
 from matplotlib.colors import to_rgb
 from matplotlib.figure import Figure
@@ -17,7 +18,7 @@ from torch import Tensor
 from oasis.core.pages.plotting import series_colors
 from oasis.core.pages.sections import Section, write_section
 from oasis.data import clips
-from oasis.heads.maps import attention_maps
+from oasis.heads.maps import QueryAttention
 from oasis.heads.models import ModelAdapter, load
 from oasis.heads.profile.attention_maps import RgbImage, brightness, draw_mosaic, overlay
 from oasis.heads.profile.results import ProfiledRun, read_run
@@ -43,7 +44,10 @@ def write_page(
     """Write the section into `folder`; `frames` is the clip of the run's attention maps, with the same crop."""
     t, y, x = query = tuple(run.attention_maps["query"].tolist())
     all_heads = list(np.ndindex(len(run.table.layers), run.table.heads))
-    attention = attention_maps(adapter, frames, all_heads, query)
+    recorder = QueryAttention(adapter, adapter.grid(frames), query)
+    with torch.inference_mode():
+        adapter.run(frames, recorder)
+    attention = recorder.maps(all_heads)
     rows = attention_mass(attention, t, run.table)
     frame_mass, uniform = rows.loc[rows["frame"] == t, "mass"], 1 / len(attention[0])
     return write_section(
