@@ -25,7 +25,7 @@ class Batch:
     def __init__(self, frames: Sequence[Shaped[ndarray, "h w 3"]], device: str) -> None:
         self._device = device
         if device == "cpu" and len(frames) == 1:  # needs no copy
-            self._staged = torch.from_numpy(np.require(frames[0], requirements="CW"))[None]
+            self._staged = torch.from_numpy(np.require(frames[0], requirements=["C", "W"]))[None]
             return
         dtype = torch.uint8 if frames[0].dtype == np.uint8 else torch.float32
         self._staged = torch.empty(len(frames), *frames[0].shape, dtype=dtype, pin_memory=device.startswith("cuda"))
