@@ -3,6 +3,7 @@
 import json
 from dataclasses import asdict
 
+import onnx_rules
 import planted
 import pytest
 import torch
@@ -165,5 +166,5 @@ def test_layers_that_only_feed_a_removed_branch_count_where_they_run(runtime, hi
     assert flops["branch last"] == expected and flops["combined"] == expected
     assert "branch" in report.variants.iloc[-1]["description"]
     if runtime == "openvino":
-        kernels = Session(report.export(tmp_path / "fast.onnx")).kernels([(1, 3, 16, 16)])
+        kernels = onnx_rules.kernels(Session(report.export(tmp_path / "fast.onnx")), (1, 3, 16, 16))
         assert sum(kernel["layerType"] == "Convolution" for kernel in kernels) == 2

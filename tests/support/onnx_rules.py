@@ -10,6 +10,13 @@ def operators(content):
     return [node.op_type for node in onnx.load_from_string(content).graph.node if node.op_type != "Constant"]
 
 
+def kernels(session, shape):
+    """Return the `layerType` and `runtimePrecision` of each kernel that OpenVINO runs for an input shape."""
+    graph = session._request((tuple(shape),)).get_compiled_model().get_runtime_model()
+    keys = ("layerType", "runtimePrecision")
+    return [{key: str(node.get_rt_info()[key].value) for key in keys} for node in graph.get_ordered_ops()]
+
+
 def _constants(graph):
     values = {node.output[0]: node.attribute[0].t for node in graph.node if node.op_type == "Constant"}
     return values | {tensor.name: tensor for tensor in graph.initializer}

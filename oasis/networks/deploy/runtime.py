@@ -6,7 +6,7 @@ import importlib
 import math
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextvars import ContextVar
 from pathlib import Path
 from types import ModuleType
@@ -144,13 +144,6 @@ class Session:
         else:
             graph = onnx.load(self.model, load_external_data=False).graph
         return any(node.op_type == "QuantizeLinear" for node in graph.node)
-
-    def kernels(self, shapes: Sequence[Sequence[int]]) -> list[dict[str, str]]:
-        """Return the kernels that run for some input shapes: `layerType`, `runtimePrecision`, `originalLayersNames`."""
-        with self._lock:
-            graph = self._request(tuple(map(tuple, shapes))).get_compiled_model().get_runtime_model()
-        keys = ("layerType", "runtimePrecision", "originalLayersNames", "primitiveType")
-        return [{key: str(node.get_rt_info()[key].value) for key in keys} for node in graph.get_ordered_ops()]
 
     def _request(self, shapes: Shapes) -> Any:
         threads = torch.get_num_threads()

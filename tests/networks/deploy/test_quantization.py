@@ -108,7 +108,7 @@ def test_both_runtimes_compute_the_simulation(kind, signed, onnxruntime):
     other = torch.from_numpy(onnxruntime.InferenceSession(graph).run(None, {"input": inputs.numpy()})[0])
     for output in (session(inputs)[0], other):  # a value halfway between two levels may round either way
         assert relative_error(output, layer(inputs)) < 1e-3
-    kernels = [kernel for kernel in session.kernels([inputs.shape]) if kernel["layerType"] == "Convolution"]
+    kernels = [kernel for kernel in onnx_rules.kernels(session, inputs.shape) if kernel["layerType"] == "Convolution"]
     if quantization.always_gains(layer):
         assert [kernel["runtimePrecision"] in ("u8", "i8") for kernel in kernels] == [True]
 
@@ -130,7 +130,7 @@ def test_symmetric_layers_meet_the_rules_of_tensorrt_and_are_exact_on_any_cpu(ki
     assert 120 < parameters.weight.int().abs().max() <= 127 and relative_error(layer(inputs), plain(inputs)) < 0.02
     session = Session(graph)
     assert relative_error(session(inputs)[0], layer(inputs)) < 1e-3
-    layers = [kernel for kernel in session.kernels([inputs.shape]) if "onvolution" in kernel["layerType"]]
+    layers = [kernel for kernel in onnx_rules.kernels(session, inputs.shape) if "onvolution" in kernel["layerType"]]
     assert all(kernel["runtimePrecision"] == "f32" for kernel in layers)  # int8 kernels would saturate without VNNI
 
 
