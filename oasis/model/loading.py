@@ -23,18 +23,15 @@ _SEED = 0
 _ASSETS = Path(__file__).parents[1] / "assets"
 
 
-def build(config: OasisConfig, table: RoutingTable | None = None, *, weights_sha256: str | None = None) -> Oasis:
-    """Return a network with random weights from torch's global generator, in eval mode, routed if a table is given.
+def build(config: OasisConfig) -> Oasis:
+    """Return a network with random weights from torch's global generator, in eval mode.
 
-    Parameters that start at zero get small random values, so that every path of the network has an effect. The table's
-    hash is compared with `weights_sha256` only if that is given.
+    Parameters that start at zero get small random values, so that every path of the network has an effect.
     """
     model = Oasis(config).eval()
     for tensor in model.state_dict().values():
         if not tensor.any():
             tensor.normal_(std=0.02)
-    if table is not None:
-        route(model, table, weights_sha256)
     return model
 
 

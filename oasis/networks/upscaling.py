@@ -16,23 +16,18 @@ from oasis.networks.upscaler import Network
 
 
 def upscale(
-    model: Network,
-    frames: Iterable[UInt8[Tensor, "3 h w"]],
-    tiling: Tiling,
-    *,
-    find_cuts: bool | None = None,
-    restarts: bool = True,
+    model: Network, frames: Iterable[UInt8[Tensor, "3 h w"]], tiling: Tiling, *, find_cuts: bool | None = None
 ) -> Iterator[UInt8[Tensor, "3 y x"]]:
     """Upscale frames in memory, one chunk at a time (one frame at a time for single-image networks).
 
-    If memory runs out, it logs that and retries with smaller tiles.
+    If memory runs out, it logs that and retries with smaller tiles. Where a recurrent network drifts within a chunk,
+    it restarts the state, and warns once.
 
     Args:
         model: The network.
         frames: RGB frames, 0..255.
         tiling: The size and overlap of chunks and tiles.
         find_cuts: Never let a chunk cross a scene cut, as `oasis upscale` does. By default only with key frames.
-        restarts: Restart a recurrent network's state where it drifts within a chunk, and warn once.
 
     Yields:
         Each frame, upscaled by the model's scale.
@@ -41,7 +36,7 @@ def upscale(
         UserError: If no tile size fits in memory, or an output is not finite or has a single colour.
     """
     find_cuts = bool(capabilities_of(model).key_frames) if find_cuts is None else find_cuts
-    stack = build_stack(model, tiling, find_cuts=find_cuts, restarts=restarts, retries=True)
+    stack = build_stack(model, tiling, find_cuts=find_cuts, retries=True)
     has_warned = False
     last = None
     for output in stack(numbered(frames)):

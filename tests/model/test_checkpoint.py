@@ -243,11 +243,12 @@ def test_unknown_names_list_the_known_ones(tmp_path: Path) -> None:
 
 def test_build_gives_random_weights_in_eval_mode_and_routes() -> None:
     assert build(small_oasis()).dit.patterns == ((GLOBAL,) * 4,) * 2
-    model = build(small_oasis(), KINDS)
+    model = build(small_oasis())
+    route(model, KINDS, None)
     assert not model.training
     assert model.dit.patterns[1] == (FRAME, FRAME, GLOBAL, GLOBAL)
     with pytest.raises(ValueError, match=rf"weights {'a' * 64}.* {'b' * 64}"):
-        build(small_oasis(), KINDS, weights_sha256="b" * 64)
+        route(build(small_oasis()), KINDS, "b" * 64)
 
 
 @pytest.mark.parametrize(

@@ -207,6 +207,6 @@ def test_a_reduced_copy_loads_again(name: str, trunk: str, tmp_path: Path, monke
     original = loader.load(name)
     steps = [Step("blocks", {f"{trunk}.main.2.3": []})]
     reduced = apply_stored_steps(original.model, steps)
-    save_reduced(tmp_path / "reduced", original, reduced, steps, {})
+    save_reduced(tmp_path / "reduced", original, reduced, steps)
     clip = noise(3, 6, 7)
     torch.testing.assert_close(loader.load(tmp_path / "reduced").model(clip), reduced(clip))

@@ -68,7 +68,7 @@ def write(sources: dict[str, str]) -> None:
 
 def save(source: str, name: str = "fast") -> tuple[Path, torch.Tensor]:
     original, folder = loader.load(source), Path.cwd().parent / name
-    save_reduced(folder, original, original.model, [], {})
+    save_reduced(folder, original, original.model, [])
     return folder, forward_clip(original.model, LQ)
 
 
@@ -116,7 +116,7 @@ def test_the_copy_is_the_code_that_was_analysed() -> None:
     write({"net.py": PLAIN})
     original = loader.load("net.py:Net")
     write({"net.py": PLAIN.replace("SLOPE = 1.0", "SLOPE = 0.5")})
-    save_reduced(Path("fast"), original, original.model, [], {})
+    save_reduced(Path("fast"), original, original.model, [])
     assert torch.equal(output(Path("fast")), forward_clip(original.model, LQ))
 
 
@@ -161,7 +161,7 @@ def test_originals_that_are_folders_are_copied(tmp_path: Path) -> None:
 
     shutil.copytree(Path(loader.__file__).parents[1] / "assets" / "tiny", "checkpoint")
     original = loader.load("checkpoint")
-    save_reduced(Path("checkpoint/out/reduced"), original, original.model, [], {})
+    save_reduced(Path("checkpoint/out/reduced"), original, original.model, [])
     moved = Path("checkpoint/out/reduced").rename(tmp_path / "moved")
     shutil.rmtree("checkpoint")
     torch.testing.assert_close(output(moved), forward_clip(original.model, LQ))
@@ -332,10 +332,10 @@ def test_a_model_keeps_the_routing_that_it_was_trained_with() -> None:
     expected = forward_clip(loader.load("tiny-routed").model, LQ)
     assert torch.equal(forward_clip(routed.model, LQ), expected)
     assert not torch.allclose(forward_clip(dense.model, LQ), expected, atol=1e-4)
-    save_reduced(Path("new"), routed, routed.model, [], {})
+    save_reduced(Path("new"), routed, routed.model, [])
     torch.testing.assert_close(output(Path("new")), expected)
 
-    save_reduced(Path("old"), dense, dense.model, [], {})  # as earlier versions did
+    save_reduced(Path("old"), dense, dense.model, [])  # as earlier versions did
     recipe = json.loads(Path("old/reduced.json").read_text())
     del recipe["routed"]
     Path("old/reduced.json").write_text(json.dumps(recipe))

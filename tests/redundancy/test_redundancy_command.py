@@ -145,7 +145,7 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
         monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
     original, lq = loader.load(name), torch.rand(1, 3, 2, 8, 8) * 2 - 1
     model = apply_stored_steps(loader.load(name).model, REDUCTIONS[name])
-    save_reduced(tmp_path / "fast", original, model, REDUCTIONS[name], {})
+    save_reduced(tmp_path / "fast", original, model, REDUCTIONS[name])
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path / "none"))
     loaded = loader.load(tmp_path / "fast").model
     torch.testing.assert_close(forward_clip(loaded, lq), forward_clip(model, lq))
@@ -188,7 +188,7 @@ def test_a_stored_recurrent_model_in_dynamic_int8_upscales_a_file(name, publishe
     original = loader.load(name)
     layers = {key: [] for key, layer in root_of(original.model).named_modules() if type(layer) is torch.nn.Conv2d}
     steps = [Step("precision", layers, {"dtype": "int8", "simulated": False, "contiguous": False})]
-    save_reduced(Path("fast"), original, apply_stored_steps(loader.load(name).model, steps), steps, {})
+    save_reduced(Path("fast"), original, apply_stored_steps(loader.load(name).model, steps), steps)
     write_clip(Path("in.mkv"), (255 * planted.clips(1, side=16)[0]).to(torch.uint8), 25)
     for model in ("fast", name):
         assert main(["upscale", "in.mkv", f"{model}-out/", "--model", model]) == 0

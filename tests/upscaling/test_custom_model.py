@@ -69,7 +69,7 @@ def test_bfloat16_is_suggested_only_where_it_is_native(command: str, label: str,
 @pytest.mark.slow
 def test_a_reduced_folder_works_in_every_command(monkeypatch: pytest.MonkeyPatch) -> None:
     original = loader.load("net.py:Net", weights="net.pth")
-    save_reduced(Path("fast"), original, original.model, [], {})
+    save_reduced(Path("fast"), original, original.model, [])
     for folder, frames in (
         ("lq", moving(4, 16, 20)),
         ("gt", moving(4, 16, 20).repeat_interleave(3, 2).repeat_interleave(3, 3)),

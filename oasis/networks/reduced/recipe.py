@@ -48,7 +48,6 @@ def save_reduced(
     original: LoadedModel,
     model: nn.Module,
     steps: Sequence[Step],
-    measured: Mapping[str, Any],
     *,
     folds: Mapping[str, Any] | None = None,
     deployment: Deployment | None = None,
@@ -61,7 +60,6 @@ def save_reduced(
         original: The model that it was made from; it must have a `spec`.
         model: The reduced model, in the loader's calling convention.
         steps: What turns the original into it.
-        measured: Its scores, for people who read the recipe.
         folds: The layers of the original that were folded before the steps.
         deployment: How it is run; by default in eager PyTorch.
         architecture: What `save_architecture` returned, if its files are in the folder already.
@@ -75,7 +73,7 @@ def save_reduced(
         "trained": original.trained,
         **(architecture or save_architecture(folder, original)),
         "original_weights_sha256": original.weights_sha256,
-        "measured": measured,
+        "measured": {},
         "runtime": {
             "mode": deployment.mode,
             "device": original.model.device.type,

@@ -142,7 +142,7 @@ class Saver:
             source, architecture = self.architecture()
             copy_folder(source, folder)
             options: dict[str, Any] = {"deployment": runnable.deployment, "architecture": architecture}
-            recipe.save_reduced(folder, self.loaded, runnable.model, variant.steps, {}, folds=self.folds, **options)
+            recipe.save_reduced(folder, self.loaded, runnable.model, variant.steps, folds=self.folds, **options)
 
     def _save_float_graph(self, folder: Path, model: nn.Module) -> None:
         """Write the float graph, which is also the main file of a model that runs in PyTorch."""

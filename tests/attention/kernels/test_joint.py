@@ -21,7 +21,7 @@ from oasis.attention.patterns.pairs import attended_pairs, executed_pairs, unifo
 from oasis.core.files.records import Field
 from oasis.model import cost
 from oasis.model.configs import TINY
-from oasis.model.loading import build
+from oasis.model.loading import build, route
 from oasis.routing import FRAME, Pattern, RoutingTable, decide, routing_ratio
 from oasis.routing.heads import check_heads
 from oasis.routing.rules import Choices, parse_rule, random_like
@@ -118,7 +118,7 @@ def test_a_model_without_text_in_its_self_attention_refuses_the_table() -> None:
     layers = ("F" * TINY.dit.heads,) * TINY.dit.layers
     table = RoutingTable(model=TINY.name, weights_sha256="0", patterns={"F": joint(FRAME, 7)}, layers=layers)
     with pytest.raises(ValueError, match=r"7 text tokens.* the model"):
-        build(TINY, table)
+        route(build(TINY), table, None)
     with pytest.raises(ValueError, match=r"7 text tokens.* none"):
         cost.operations(TINY, (5, 16, 16), table)
 

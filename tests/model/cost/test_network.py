@@ -33,7 +33,7 @@ from oasis.model.configs import (
 )
 from oasis.model.cost.network import SELF_ATTENTION, self_attention
 from oasis.model.cost.operations import Operation, SumLevel, cost_rows, sums_by_level, total
-from oasis.model.loading import build
+from oasis.model.loading import build, route
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
 from oasis.networks.upscaling import upscale
@@ -61,7 +61,9 @@ VARIETY = [
 
 def ready(config: OasisConfig, device: str = "cpu", table: RoutingTable | None = None) -> Oasis:
     with torch.device(device):
-        model = (build(config, table) if device == "cpu" else Oasis(config).eval()).requires_grad_(False)
+        model = (build(config) if device == "cpu" else Oasis(config).eval()).requires_grad_(False)
+    if table is not None:
+        route(model, table, None)
     model.fold_constants()
     return model
 
