@@ -344,7 +344,7 @@ class RedundancyReport:
             if (file := self._outcome.tensorrt) and file.path:
                 files.write_bytes(folder / REDUCED / tensorrt.FILE, file.checked_bytes())
             if self._analysis.loaded.spec is not None:
-                recipe.add_measurements(folder / REDUCED, measured or {})
+                recipe.update_recipe(folder / REDUCED, measured=measured or {})
         with errors_as_warnings("redundancy.png"):
             figure = self.figure()
             for kind in ("png", "pdf"):

@@ -85,21 +85,14 @@ def save_reduced(
     files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
 
 
-def add_measurements(folder: Path, measured: Mapping[str, Any]) -> None:
-    """Store in a recipe what was measured on its folder."""
-    recipe = _read_recipe(folder) | {"measured": measured}
-    files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
+def update_recipe(folder: Path, **entries: Any) -> None:
+    """Set entries of a recipe: what was `measured` on its folder, or the settings of its `key_frames`."""
+    files.write_text(folder / RECIPE, json.dumps(_read_recipe(folder) | entries, allow_nan=False) + "\n")
 
 
 def original_weights(folder: Path) -> str:
     """Return the hash of the weights from which the model in a folder was made."""
     return str(_read_recipe(folder).get("original_weights_sha256", ""))
-
-
-def add_key_frames(folder: Path, settings: KeyFrameSettings) -> None:
-    """Let the model in a folder use key frames."""
-    recipe = _read_recipe(folder) | {"key_frames": asdict(settings)}
-    files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
 
 
 def ask_for_consent(folder: Path) -> None:

@@ -196,7 +196,7 @@ class KeyFrameSearch:
 
     def _verified(self, base: Candidate, settings: KeyFrameSettings) -> Candidate:
         reducer, device = self.reducer, self.reducer.network.options.device
-        add = functools.partial(recipe.add_key_frames, settings=settings)
+        add = functools.partial(recipe.update_recipe, key_frames=asdict(settings))
         folder = reducer.saver.extend(base.folder, add, **asdict(settings))
 
         def verify() -> verification.Verification:
