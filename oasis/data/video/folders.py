@@ -86,16 +86,9 @@ def decode_images(
     Raises:
         UserError: If an image is damaged, or of another size.
     """
-    codecs: dict[bytes, str] = {}  # keyed by magic bytes, since suffixes can be wrong
-
-    def decode(image: Path) -> tuple[Path, VideoFrame]:
-        start = containers.read_first_bytes(image)[:4]
-        if start not in codecs:
-            codecs[start] = stills.image_codec(image)
-        return image, stills.decode_image(image, codecs[start], log)
-
+    codecs: dict[bytes, str] = {}
     size = None
-    for image, frame in map_ahead(decode, images, threads):
+    for image, frame in map_ahead(lambda path: (path, stills.decode_image(path, codecs, log)), images, threads):
         size = size or (frame.width, frame.height)
         if (frame.width, frame.height) != size:
             raise UserError(

@@ -54,13 +54,15 @@ def image_codec(path: Path) -> str:
         return video.codec_context.name
 
 
-def decode_image(path: Path, kind: str, log: Callable[[str], Any] = lambda text: None) -> VideoFrame:
-    """Decode an image; raise UserError if it is damaged or its codec is not `kind`.
+def decode_image(path: Path, codecs: dict[bytes, str], log: Callable[[str], Any]) -> VideoFrame:
+    """Decode an image; raise UserError if it is damaged.
 
-    `log` gets a message about content that is left out. If no colour matrix is named, it is BT.601, as in all viewers.
+    `codecs` remembers the codecs of a clip's images by their magic bytes, since suffixes can be wrong. `log` gets a
+    message about content that is left out. If no colour matrix is named, it is BT.601, as in all viewers.
     """
     try:
         content = path.read_bytes()
+        kind = codecs[content[:4]] = codecs.get(content[:4]) or image_codec(path)
         if heif.is_heif(content):
             return heif.decode_heif(path, content)
         page = _read_tiff(path, content, log) if content[:4] in _TIFF else None

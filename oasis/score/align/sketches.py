@@ -16,6 +16,7 @@ from oasis.score.align.policy import ClipSize
 _THUMBNAIL_COLUMNS = 64
 _COLOUR_CELLS = 4  # along each side of a thumbnail's cell
 _SAMPLED_FRAMES = 8
+_GREEN = 1  # it carries most of the luma
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -84,8 +85,7 @@ class SketchingFrames:
             number = self._count
             self._sides = frame.shape[0], frame.shape[1]
             rounded = pixels.round_to_8_bits(frame)
-            # Green carries most of the luma, and needs no copy if frames are stored in planes.
-            self._thumbnails += _thumbnail(rounded[..., 1], _shrink_factor(*self._sides)).data
+            self._thumbnails += _thumbnail(rounded, _shrink_factor(*self._sides), _GREEN).data
             self._count += 1
             if number % self._stride == 0:
                 self._samples[number] = _sampled_frame(rounded, *self.grid())
@@ -137,13 +137,16 @@ def _sampled_frame(frame: UInt8[ndarray, "h w 3"], width: int, height: int) -> S
     return SampledFrame(luma=luma, colour=_thumbnail(frame, _colour_factor(*frame.shape[:2])))
 
 
-def _thumbnail(frame: UInt8[ndarray, "h w *c"], factor: int) -> UInt8[ndarray, "v u *c"]:
+def _thumbnail(
+    frame: UInt8[ndarray, "h w 3"], factor: int, channels: int | slice = slice(None)
+) -> UInt8[ndarray, "v u *c"]:
     rows, columns = frame.shape[0] // factor, frame.shape[1] // factor
     cells = frame[: rows * factor, : columns * factor].reshape(rows, factor, -1)
-    lines = cells.sum(axis=1, dtype=np.min_scalar_type(255 * factor)).astype(np.float32)  # twice as fast as in floats
-    by_channel = np.tile(np.eye(frame[0, 0].size, dtype=np.float32), (factor, 1))  # a sum over a short axis is slow
+    sums = cells.sum(axis=1, dtype=np.min_scalar_type(255 * factor))  # faster than in floats, or than of one channel
+    lines = sums.reshape(rows, -1, 3)[..., channels].astype(np.float32)
+    by_channel = np.tile(np.eye(lines[0, 0].size, dtype=np.float32), (factor, 1))  # a sum over a short axis is slow
     means = lines.reshape(-1, len(by_channel)) @ by_channel / factor**2
-    return np.rint(means).astype(np.uint8).reshape(rows, columns, *frame.shape[2:])
+    return np.rint(means).astype(np.uint8).reshape(rows, columns, *lines.shape[2:])
 
 
 def _shrink_factor(rows: int, columns: int) -> int:

@@ -80,7 +80,7 @@ def as_defined(name: str, frame: Frame) -> Frame:
     """Return a frame as a protocol reads it: as it is, in 8 bits, or after VSREval has stored it."""
     if "@vsreval" in name:
         return frame.stored
-    return frame.rounded if find(name).rounds else frame
+    return frame.rounded if frame.rgb.dtype != np.uint8 and find(name).rounds else frame
 
 
 def psnr(
