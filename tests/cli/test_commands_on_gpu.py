@@ -82,7 +82,7 @@ def test_oasis_has_the_protocol_of_the_cpu_in_bfloat16(name: str) -> None:
     on_cpu, on_cuda = (method_of(name, "", device=device) for device in ("cpu", "cuda"))
     assert on_cuda.protocol == replace(on_cpu.protocol, dtype="bfloat16") and on_cpu.protocol.tiling.width == 80
     frames = moving(1, 16, 16)
-    (expected, _), (output, _) = (next(upscale(one.loaded, one.protocol, frames)) for one in (on_cpu, on_cuda))
+    expected, output = (next(upscale(one.loaded, one.protocol, frames)).pixels for one in (on_cpu, on_cuda))
     assert (output.float() - expected).abs().mean() < 2
 
 
