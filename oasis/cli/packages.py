@@ -2,18 +2,32 @@
 
 import sys
 
-_NAMED_AS_IMPORTED = (
-    *("av", "diffusers", "fvcore", "huggingface_hub", "jinja2", "lpips", "onnx", "openvino", "pyiqa", "requests"),
-    *("scipy", "seaborn", "spandrel", "tensorboard", "threadpoolctl", "timm", "torch", "torchvision"),
-    *("urllib3", "xxhash"),
-)
 PACKAGES_OF_MODULES = {
-    **{name: name for name in _NAMED_AS_IMPORTED},
+    "av": "av",
     "cv2": "opencv-python-headless",
+    "diffusers": "diffusers",
+    "fvcore": "fvcore",
+    "huggingface_hub": "huggingface_hub",
     "imageio_ffmpeg": "imageio-ffmpeg",
+    "jinja2": "jinja2",
+    "lpips": "lpips",
+    "onnx": "onnx",
+    "openvino": "openvino",
+    "pyiqa": "pyiqa",
     "pytest_benchmark": "pytest-benchmark",
+    "requests": "requests",
+    "scipy": "scipy",
+    "seaborn": "seaborn",
     "skimage": "scikit-image",
     "sklearn": "scikit-learn",
+    "spandrel": "spandrel",
+    "tensorboard": "tensorboard",
+    "threadpoolctl": "threadpoolctl",
+    "timm": "timm",
+    "torch": "torch",
+    "torchvision": "torchvision",
+    "urllib3": "urllib3",
+    "xxhash": "xxhash",
 }
 """Dependencies of oasis-vsr that oasis-vsr-light omits: the package name for each import name."""
 
