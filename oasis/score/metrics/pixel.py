@@ -91,35 +91,35 @@ def psnr(
     The weights are multiples of 1/255000, as those of all protocols are. `eps` is added to the squared error of values
     in [0, 1]; without it equal images are infinitely good.
     """
+    parts = () if weights is None else np.rint(255000 * weights).astype(int).tolist()
+    unit = math.gcd(*parts)
+    integers = tuple(part // unit for part in parts)
     strips = row_strips(outputs.shape[1], outputs.shape[2], outputs.device)
-    sums = [_squared_error(outputs[:, rows], reference[:, rows], weights) for rows in strips]
-    count = reference.numel() // (1 if weights is None else 3)
-    return -10 * torch.log10(torch.stack(sums).sum(dim=0) / (count * 255**2) + eps)
+    sums = [_squared_error(outputs[:, rows], reference[:, rows], integers) for rows in strips]
+    scale = ((unit / 255000) ** 2 * 3 if parts else 1) / (reference.numel() * 255**2)
+    return -10 * torch.log10(torch.stack(sums).sum(dim=0) * scale + eps)
 
 
-def _squared_error(outputs: Images, reference: Reference, weights: NDArray[np.float64] | None) -> Float64[Tensor, "n"]:
+def _squared_error(outputs: Images, reference: Reference, weights: tuple[int, ...]) -> Float64[Tensor, "n"]:
     """For 8 bits, every value in float32 is an integer below 2**24. So it is exact, at half the time of float64."""
     if outputs.dtype == reference.dtype == torch.uint8:
-        difference = outputs.short().sub_(reference.short()).float().flatten(1)
+        difference = outputs.short().sub_(reference).float()
     else:
-        difference = (outputs.double() - reference.double()).flatten(1)
-    if weights is None:
-        groups = difference.square_().unflatten(1, (-1, math.gcd(reference.numel(), 256)))
+        difference = outputs.double() - reference
+    if not weights:
+        groups = difference.square_().reshape(len(outputs), -1, math.gcd(reference.numel(), 256))
         return groups.sum(dim=2).double().sum(dim=1)
-    matrix, unit = _luma_matrix(tuple(weights), math.gcd(reference.numel(), 16), difference.dtype, difference.device)
-    lumas = difference.unflatten(1, (-1, len(matrix))) @ matrix
-    return lumas.flatten(1).double().square_().sum(dim=1) * unit**2
+    count = math.gcd(reference.numel(), 4)  # a product for each single pixel is slower, and so is one for many
+    matrix = _luma_matrix(weights, count, difference.dtype, difference.device)
+    lumas = matrix @ difference.reshape(-1, 3 * count).T
+    return lumas.double().square_().view(count, outputs.shape[0], -1).sum(dim=(0, 2))
 
 
 @functools.cache
 def _luma_matrix(
-    weights: tuple[float, ...], count: int, dtype: torch.dtype, device: torch.device
-) -> tuple[Float[Tensor, "3*count count"], float]:
-    """Return the matrix of integers that gives the lumas of `count` pixels, and their unit. One pixel is slower."""
-    parts = np.rint(255000 * np.array(weights)).astype(int)
-    common = math.gcd(*parts)
-    matrix = np.kron(np.eye(count), parts[:, None] // common)
-    return torch.tensor(matrix, dtype=dtype, device=device), common / 255000
+    weights: tuple[int, ...], count: int, dtype: torch.dtype, device: torch.device
+) -> Float[Tensor, "count 3*count"]:
+    return torch.tensor(np.kron(np.eye(count), weights), dtype=dtype, device=device)
 
 
 def ssim(outputs: Images, reference: Reference, **options: Any) -> Float64[Tensor, "n"]:
