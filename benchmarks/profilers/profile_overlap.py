@@ -44,6 +44,7 @@ from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.methods.inference import upscale, write_output
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.cli.programs import run_script
+from oasis.core.provenance import file_hashes
 from oasis.core.runs import allocator
 from oasis.data.video.source import frame_arrays
 from oasis.data.video.target import write_clip
@@ -134,8 +135,14 @@ def gil_seconds(call: Callable[[Path], object], samples: Path) -> float:
 
 
 def write_resized(path: Path, images: list[Image.Image], sizes: list[tuple[int, int]]) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    write_clip(path, (frames_to_tensor(np.array(reduce(Image.Image.resize, sizes, image))) for image in images), 25)
+    """Write a video, or PNG files with Pillow's row filters, as other people's files have them."""
+    resized = (reduce(Image.Image.resize, sizes, image) for image in images)
+    (path.parent if path.suffix else path).mkdir(parents=True)
+    if path.suffix:
+        write_clip(path, (frames_to_tensor(np.array(image)) for image in resized), 25)
+        return
+    for number, image in enumerate(resized):
+        image.save(path / f"{number:08d}.png", compress_level=1)
 
 
 def read(clips: list[Path], _: Path) -> int:
@@ -175,6 +182,7 @@ def further_pair(short: Path, long: Path, names: list[str], rounds: int) -> floa
 
     def bench(root: Path, out: Path) -> None:
         methods = {name: root / name for name in names}
+        file_hashes.remembered.clear()  # as in a first run
         oasis.bench(methods, data=root / "gt", metrics="psnr", device="cpu", out=out)
 
     clips = [next((short / name).iterdir()) for name in ("gt", *names)]
