@@ -63,6 +63,7 @@ METRICS = ("psnr", "ssim", "lpips")
 QUEUED_FRAMES = 2
 """By so many frames the launching thread may be ahead of the GPU."""
 DISTINCT_OUTPUTS = 8
+GT, LQ = "dataset/gt", "dataset/lq"
 Seconds = namedtuple("Seconds", "wall of_thread cpu")
 
 
@@ -183,9 +184,9 @@ def further_pair(short: Path, long: Path, names: list[str], rounds: int) -> floa
     def bench(root: Path, out: Path) -> None:
         methods = {name: root / name for name in names}
         file_hashes.remembered.clear()  # as in a first run
-        oasis.bench(methods, data=root / "gt", metrics="psnr", device="cpu", out=out)
+        oasis.bench(methods, data=root / GT, metrics="psnr", device="cpu", out=out)
 
-    clips = [next((short / name).iterdir()) for name in ("gt", *names)]
+    clips = [next((short / name).iterdir()) for name in (GT, *names)]
     calls = partial(bench, short), partial(bench, long), partial(read, clips)
     # The least times, because a difference magnifies the noise of a shared machine.
     of_short, of_long, decoding = np.min([[timed(call).cpu for call in calls] for _ in range(rounds)], axis=0)
@@ -226,13 +227,13 @@ def profile_overlap(
     sizes = {f"method{n}": [(small[0] + n, small[1]), size] for n in range(methods)}
     with tempfile.TemporaryDirectory() as folder:
         root, thrice = Path(folder, "once"), Path(folder, "thrice")
-        for name, steps in (sizes | {"gt": [size], "lq": [small]}).items():
+        for name, steps in (sizes | {GT: [size], LQ: [small]}).items():
             write_resized(root / name / file, images, steps)
             write_resized(thrice / name / file, images + images[::-1] + images, steps)
         rows: list[tuple[str, float]] = []
         for _ in range(rounds):
-            rows += scoring(root / "gt" / file, [root / name / file for name in sizes], methods * len(images))
-            rows += inference(root / "lq" / file, root / "gt" / file)
+            rows += scoring(root / GT / file, [root / name / file for name in sizes], methods * len(images))
+            rows += inference(root / LQ / file, root / GT / file)
         ratio = further_pair(root, thrice, list(sizes), rounds)
         rows.append(("oasis bench: CPU time of a further pair with PSNR / decoding", ratio))
     table = pd.DataFrame(rows, columns=["quantity", "value"]).groupby("quantity", sort=False, as_index=False).median()
