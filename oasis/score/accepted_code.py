@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "1ed2df868ce6"
+ACCEPTED_CODE = "5a0a8e37b244"

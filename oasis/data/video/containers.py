@@ -50,8 +50,8 @@ _PLAYLISTS = (b"#EXTM3U", b"\xef\xbb\xbf#EXTM3U", b"ffconcat")
 
 
 @contextlib.contextmanager
-def open_video(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
-    """Open a file and find its video: the default one, or the first.
+def open_video(path: Path, **options: str) -> Iterator[tuple[InputContainer, VideoStream]]:
+    """Open a file, with further `options` of FFmpeg, and find its video: the default one, or the first.
 
     Raises FileNotFoundError if the file is missing, and UserError if it is unreadable, is not a video, or FFmpeg fails
     inside the block.
@@ -59,20 +59,20 @@ def open_video(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
     begin = _first_bytes_of_video(path)
     try:
         readable = _convert_animated_webp(path) if _is_animated_webp(begin) else path
-        with open_file(readable) as container:
+        with open_file(readable, **options) as container:
             yield container, _choose_video_stream(path, container)
     except av.FFmpegError as error:
         raise UserError(f"{path}: not a video, or damaged or truncated ({error.strerror})") from error
 
 
-def open_file(file: Path | io.BytesIO) -> InputContainer:
+def open_file(file: Path | io.BytesIO, **options: str) -> InputContainer:
     """Open any media file except a playlist. PyAV's errors are not translated."""
     # "file:" because FFmpeg takes "a:b.mp4" for the protocol "a".
     readable = f"file:{file}" if isinstance(file, Path) else file
     try:
-        return av.open(readable, "r", options=_OPTIONS)
+        return av.open(readable, "r", options=_OPTIONS | options)
     except UnicodeDecodeError:  # PyAV 18, for tags that are not UTF-8; PyAV 19 does the following by default
-        return av.open(readable, "r", options=_OPTIONS, metadata_errors="surrogateescape")
+        return av.open(readable, "r", options=_OPTIONS | options, metadata_errors="surrogateescape")
 
 
 def announced_frame_count(container: InputContainer, video: VideoStream) -> int:

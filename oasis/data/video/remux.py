@@ -247,7 +247,7 @@ def _microseconds(time: Fraction) -> str:
 def _segment_packets(parts: list[Path], video: VideoStream) -> Iterator[av.Packet]:
     extradata = video.codec_context.extradata
     for part in parts:
-        with containers.open_video(part) as (container, stream):
+        with containers.open_video(part, skip_frame="all") as (container, stream):  # or FFmpeg decodes some of H.264
             if stream.codec_context.extradata != extradata or stream.codec_context.name != video.codec_context.name:
                 raise UserError(
                     f"{part}: was encoded with different settings than {parts[0].name}; delete the segments and run "
