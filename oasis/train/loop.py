@@ -20,7 +20,7 @@ from oasis.train import state as states
 from oasis.train.dataset import Batch, Corpus, CropSource
 from oasis.train.encoder import WanEncoder
 from oasis.train.losses import Objective
-from oasis.train.parallel import SINGLE_PROCESS, Processes, copy_shard, gather_tensors
+from oasis.train.parallel import SINGLE_PROCESS, Processes, copy_shard, gather_tensor
 from oasis.train.perceptual import Features
 from oasis.train.shards import Shards
 from oasis.train.stages import Schedule, Stage
@@ -188,7 +188,7 @@ class Trainer:
         self._update_average(min(EMA_DECAY, (step + 1) / (step + 10)))
         means = self.processes.average_losses(sums)
         share = inconsistent_probability(self.run.schedule, self.run.stages, self.index, step)
-        return means | {"norm": float(gather_tensors(norm)), "learning_rate": learning_rate, "inconsistent": share}
+        return means | {"norm": float(gather_tensor(norm)), "learning_rate": learning_rate, "inconsistent": share}
 
     def _noise_seeds(self, step: int, part: int, crops: int) -> list[int]:
         """Return a noise seed for each crop of a micro-batch, independent of the number of processes."""

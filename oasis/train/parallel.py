@@ -5,7 +5,7 @@ import datetime
 import os
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Literal, Self, cast
+from typing import Literal, Self, cast
 
 import torch
 import torch.distributed as dist
@@ -14,7 +14,6 @@ from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import FSDPModule, fully_shard, register_fsdp_forward_method
 from torch.distributed.tensor import DTensor
 from torch.nn.parallel import DistributedDataParallel
-from torch.utils._pytree import tree_map_only
 
 from oasis.core.runs.torchrun import local_process_count, process_count, process_group
 from oasis.errors import UserError
@@ -143,14 +142,10 @@ def join_processes(device: str, parallel: Parallel) -> Iterator[Processes]:
         yield processes
 
 
-def gather_tensors(values: Any) -> Any:
-    """Gather a tensor, or nested containers of tensors, unsharded on the CPU. All processes must call this."""
-
-    def gather(tensor: Tensor) -> Tensor:
-        whole = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
-        return whole.detach().cpu()
-
-    return tree_map_only(Tensor, gather, values)
+def gather_tensor(tensor: Tensor) -> Tensor:
+    """Gather a tensor unsharded on the CPU. All processes must call this."""
+    whole = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
+    return whole.detach().cpu()
 
 
 def shards_on_first(tensor: Tensor) -> Iterator[Tensor]:
