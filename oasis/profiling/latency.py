@@ -93,8 +93,6 @@ def measure_latency(
     Raises:
         UserError: If the clip does not fit into memory.
     """
-    if rounds is not None and rounds < 1:
-        raise UserError(f"rounds is {rounds}; it must be at least 1")
     problem = f"a clip of {format_size(size)} cannot be timed"
     _check_memory(model, size, largest_bytes, problem)
     try:

@@ -63,8 +63,6 @@ class AblationRequest:
     bf16: bool | None = None
 
     def __post_init__(self) -> None:
-        if self.seeds < 1:
-            raise UserError(f"--seeds is {self.seeds}, but must be at least 1")
         if self.study == "schedule":
             choose_arms(schedule_arms(), self.arms)
             if self.profiled or self.patterns or self.schedule:
@@ -116,15 +114,13 @@ class AblationRequest:
         return dict(ends[per_part - 1 : -1 : per_part])
 
 
-def repeat_in_parts(plan: Sequence[Stage], steps: int, parts: int = 2) -> tuple[Stage, ...]:
+def repeat_in_parts(plan: Sequence[Stage], steps: int, parts: int) -> tuple[Stage, ...]:
     """Shorten the stages and repeat them `parts` times, so that all parts have the same learning-rate schedule.
 
     Raises:
         UserError: If `steps` is not a multiple of `parts`, or leaves a stage without a step.
     """
     total = sum(stage.steps for stage in plan)
-    if parts < 1:
-        raise UserError(f"--parts is {parts}, but must be at least 1")
     lengths = [max(1, round(steps / parts * stage.steps / total)) for stage in plan]
     lengths[0] += steps // parts - sum(lengths)
     if steps % parts or lengths[0] < 1:
