@@ -65,8 +65,7 @@ def _describe_codec(name: str) -> str:
 def _line(kind: str, name: str, check: Callable[[], str]) -> str:
     """Return the result of a check. Any exception of a package, driver or compiler counts as a result."""
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+        with warnings.catch_warnings(action="ignore"):
             answer = check()
     except Exception as error:
         answer = f"FAILS: {type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"

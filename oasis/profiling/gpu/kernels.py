@@ -80,7 +80,7 @@ def has_rule(operator: Operator) -> bool:
         return True
     if operator.name in ("sort", "topk"):
         return operator.operands[0].elements < LARGE_SORT
-    return not (operator.flops or kinds.expensive_operators([operator.name]))
+    return not (operator.flops or kinds.is_expensive(operator.name))
 
 
 def _is_step_of_attention(operator: Operator) -> bool:

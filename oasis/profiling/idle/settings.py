@@ -3,7 +3,7 @@
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import matplotlib
@@ -62,10 +62,9 @@ class SettingCosts:
     def with_result(self, result: ExactRedundancy, flops: int, trace: str) -> "SettingCosts":
         """Return the setting with the figures of its recording."""
         memory, forecasts = result.memory, [forecast for forecast, _ in result.estimates]
-        return SettingCosts(
+        return replace(
+            self,
             size=(self.size or tuple(result.size)) if result.size else (),
-            values=self.values,
-            label=self.label,
             trace=trace,
             peak_bytes=memory.peak_bytes,
             host_bytes=memory.host.bytes,

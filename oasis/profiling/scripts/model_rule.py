@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from oasis.errors import UserError
 from oasis.profiling.gpu.estimate import Scope
-from oasis.profiling.kinds import expensive_operators
+from oasis.profiling.kinds import is_expensive
 from oasis.profiling.names import joined
 from oasis.profiling.scripts.part_names import LOOSE, PartChoice, matches
 from oasis.profiling.trace.counts import is_uncounted
@@ -112,9 +112,7 @@ class CallerSummary:
         operator = step.operator
         self.is_idle = self.is_idle and not operator.moved_bytes
         self.has_weights |= any(step.weights) and not step.is_on_weights
-        self.has_cost = self.has_cost or bool(
-            step.flops or (is_uncounted(step) and expensive_operators([operator.name]))
-        )
+        self.has_cost = self.has_cost or bool(step.flops or (is_uncounted(step) and is_expensive(operator.name)))
         if any(result.dtype == "uint8" and _has_shape_of_frames(result) for result in operator.results):
             self.exports.add("frames")
 
