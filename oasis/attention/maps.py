@@ -124,12 +124,9 @@ def _box(
     if extent is None:
         return box
     down, across = box[2] / extent[1], box[3] / extent[2]
-    return (
-        box[0] + int(axes[1][0]) * down,
-        box[1] + int(axes[2][0]) * across,
-        len(axes[1]) * down,
-        len(axes[2]) * across,
-    )
+    _, rows, columns = axes
+    top, left = box[0] + int(rows[0]) * down, box[1] + int(columns[0]) * across
+    return top, left, len(rows) * down, len(columns) * across
 
 
 def _rows_of_window(

@@ -96,11 +96,8 @@ def _joined(args: argparse.Namespace) -> Path:
     """Join the folders in --out, and return that."""
     from oasis.benchmark.joining.folders import join
 
-    if (
-        not args.out
-        or args.check is not None
-        or any((args.compare, args.stale, args.results, args.methods, args.frames))
-    ):
+    other_options = args.compare, args.stale, args.results, args.methods, args.frames
+    if not args.out or args.check is not None or any(other_options):
         raise UserError("several --folder are joined in --out; pass that, and no other option than --reported")
     with keeping_edits(args.out, ("*.csv", "*.yaml", "methods")):
         verdicts = join(args.folder, args.out)

@@ -100,14 +100,8 @@ def shortages(
     if device != "cpu":
         needs.append((f"the memory of {device}", tensors, step_bytes or weights, free_memory(device)))
     if step_bytes:
-        needs.append(
-            (
-                "the main memory",
-                "the processes of a host",
-                host_bytes(config, processes, step_bytes),
-                free_memory("cpu"),
-            )
-        )
+        on_host = host_bytes(config, processes, step_bytes)
+        needs.append(("the main memory", "the processes of a host", on_host, free_memory("cpu")))
     elif device == "cpu":
         needs.append(("the main memory", tensors, processes.per_host * weights, free_memory("cpu")))
     return [
@@ -131,9 +125,8 @@ def loader_processes(batch: int, processes: Processes) -> int:
     if not SHARED_MEMORY.is_dir():
         return max_workers
     budget = processes.hosts * free_disk(SHARED_MEMORY) // 2  # a host loads only its share of each batch
-    return next(
-        (count for count in range(max_workers, 0, -1) if batch * (count * batches_ahead(count) + 1) <= budget), 0
-    )
+    fitting = (count for count in range(max_workers, 0, -1) if batch * (count * batches_ahead(count) + 1) <= budget)
+    return next(fitting, 0)
 
 
 def warn_of_shared_memory(stage: Stage, batch: int) -> None:

@@ -140,6 +140,5 @@ def _peak_beyond_gradients(objective: Objective, batch: Batch, shards: int, *, b
     for hook in hooks:
         hook.remove()
     run = read_run(recorder.journal.records)
-    return cpu_peak_bytes(run, [storage for storage in run.storages if storage.maker]) - sum(
-        gradient.nbytes for gradient in gradients
-    )
+    peak = cpu_peak_bytes(run, [storage for storage in run.storages if storage.maker])
+    return peak - sum(gradient.nbytes for gradient in gradients)

@@ -129,10 +129,8 @@ def _write_arrays(folder: Path, jobs: _Jobs, workers: int, encoder: Encoder | No
 
 def _write_row(path: Path, count: int, row: int, values: np.ndarray) -> None:
     """Write one of the `count` rows of a .npy file. The pages of a memory map would stay in this process."""
-    header = np.lib.format.header_data_from_array_1_0(values) | {
-        "shape": (count, *values.shape),
-        "fortran_order": False,
-    }
+    all_rows = {"shape": (count, *values.shape), "fortran_order": False}
+    header = np.lib.format.header_data_from_array_1_0(values) | all_rows
     is_new = not path.exists()
     with path.open("wb" if is_new else "rb+") as file:
         np.lib.format.write_array_header_1_0(file, header)

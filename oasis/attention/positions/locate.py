@@ -113,9 +113,8 @@ def _start_of_slice(queries: Int[Tensor, "b n"], keys: Int[Tensor, "b m"]) -> in
         return None
     index = int(queries[0].argmax())
     starts = ((keys[0] == queries[0, index]).nonzero()[:, 0] - index).tolist()
-    return next(
-        (start for start in starts if start >= 0 and torch.equal(keys[:, start : start + count], queries)), None
-    )
+    matches = (start for start in starts if start >= 0 and torch.equal(keys[:, start : start + count], queries))
+    return next(matches, None)
 
 
 def _equal_sequences(numbers: Int[Tensor, "b n"]) -> tuple[int, bool]:

@@ -100,9 +100,8 @@ def table_of(trace: Trace, count: FlopCount, forecasts: Sequence[Forecast] = ())
 
 def _why_no_flops(trace: Trace, count: FlopCount) -> str:
     steps = (step for run in trace.runs for step in run.steps)
-    if not count.total and any(
-        step.operator.name == EXPORT and step.operator.operands[0].holds_features for step in steps
-    ):
+    exported = (step.operator.operands[0] for step in steps if step.operator.name == EXPORT)
+    if not count.total and any(tensor.holds_features for tensor in exported):
         return "the model computes outside PyTorch"
     return counts.why_incomplete(count.missing, trace.runs)
 

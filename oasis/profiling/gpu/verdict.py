@@ -105,19 +105,16 @@ class Forecast:
     @property
     def refusals(self) -> list[str]:
         """Why torch would raise an error on this GPU, however much memory it had."""
-        too_large = {place: size for place, size in self.count.indexed_elements.items() if size > MAX_INDEX}
-        return [
-            *(
-                f"{place} has no kernel for that GPU; use another backend or dtype"
-                for place in self.count.without_kernel
-            ),
-            *(
-                f"{place} gets {size:,} elements, but its kernel has 32-bit indices and takes fewer than 2^31; split "
-                "the frames into chunks or tiles"
-                for place, size in too_large.items()
-            ),
-            *(f"tensors on the CPU meet tensors on the GPU at {line}; move them" for line in self.count.mixed_devices),
+        count = self.count
+        absent = [f"{place} has no kernel for that GPU; use another backend or dtype" for place in count.without_kernel]
+        too_large = [
+            f"{place} gets {size:,} elements, but its kernel has 32-bit indices and takes fewer than 2^31; split "
+            "the frames into chunks or tiles"
+            for place, size in count.indexed_elements.items()
+            if size > MAX_INDEX
         ]
+        mixed = [f"tensors on the CPU meet tensors on the GPU at {line}; move them" for line in count.mixed_devices]
+        return absent + too_large + mixed
 
     @property
     def seconds_range(self) -> tuple[float, float]:
@@ -140,9 +137,8 @@ class Forecast:
             splits[part][module][kind] = nanoseconds / 1e9
             total[kind] += nanoseconds / 1e9
         parts = ((part, kinds.seconds_by_kind(splits[part])) for part in sorted(splits))
-        return {joined(part, module): times for part, modules in parts for module, times in modules.items()} | {
-            "": total
-        }
+        by_module = {joined(part, module): times for part, modules in parts for module, times in modules.items()}
+        return by_module | {"": total}
 
     @property
     def peak_by_module(self) -> Mapping[str, int]:

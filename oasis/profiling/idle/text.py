@@ -161,11 +161,9 @@ class ExactRedundancy:
     def on_smaller_edits(self) -> str:
         """Return what lies between the last finding and the needed peak, or "" if nothing does."""
         after, needed = map(self.format_bytes, (self.memory.findings[-1].peak_after, self.memory.needed_bytes))
-        return (
-            ""
-            if after == needed
-            else f"Edits that are too small to list lower the remaining {after} to the needed {needed}."
-        )
+        if after == needed:
+            return ""
+        return f"Edits that are too small to list lower the remaining {after} to the needed {needed}."
 
     def describe_remedy(self, finding: Finding) -> str:
         """Return what to change, and what that costs beside the model's own time."""

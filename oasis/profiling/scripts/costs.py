@@ -175,9 +175,8 @@ def _flops_left_out(model: ScriptModel) -> dict[str, int]:
     by_reason = Counter(counts.flops_for_weights(calls))
     for call in calls:
         if reason := model.left_out.get(call.caller.key):
-            by_reason["excluded parts" if reason == EXCLUDED else reason] += call.repeats * sum(
-                x.flops for x in call.steps
-            )
+            flops = call.repeats * sum(step.flops for step in call.steps)
+            by_reason["excluded parts" if reason == EXCLUDED else reason] += flops
     return dict(+by_reason)
 
 

@@ -159,12 +159,8 @@ class SpanRecorder(Meter):
 def _sample_of(tensor: Tensor) -> str:
     """Return a hash of some values of a weight; "" if it has none, or they are all equal and so tell nothing."""
     is_plain = not (tensor.is_quantized or tensor.is_sparse or hasattr(tensor, "__tensor_flatten__"))
-    if (
-        tensor.is_meta
-        or not is_plain
-        or not tensor.numel()
-        or (tensor.is_cuda and torch.cuda.is_current_stream_capturing())
-    ):
+    has_values = not tensor.is_meta and is_plain and tensor.numel() > 0
+    if not has_values or (tensor.is_cuda and torch.cuda.is_current_stream_capturing()):
         return ""
     extent = sum((side - 1) * stride for side, stride in zip_strict(tensor.shape, tensor.stride()))
     stride = extent // SAMPLED_VALUES + 1
