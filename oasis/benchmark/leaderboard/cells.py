@@ -212,6 +212,10 @@ class BoardTable:
         """Whether it is printed with a column per method, as it is by default if it has several datasets."""
         return self.methods_as == "columns" if self.methods_as else any(column.dataset for column in self.columns)
 
+    def cells_of(self, line: Line) -> dict[str, TableCell]:
+        """Return the cells of a line by the keys of their columns."""
+        return {column.key: cell for column, cell in zip(self.columns, line.cells, strict=True)}
+
     def lines_by_key(self) -> dict[Any, Line]:
         """Return the lines under keys that identify their methods in the tables of other datasets too."""
         lines, seen = {}, Counter[tuple[str, str, str]]()

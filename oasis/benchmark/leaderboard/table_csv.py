@@ -6,7 +6,7 @@ from typing import Any
 import pandas as pd
 
 from oasis.benchmark.leaderboard import datasets
-from oasis.benchmark.leaderboard.cells import COSTS, TEST, BoardTable, Line, TableCell
+from oasis.benchmark.leaderboard.cells import COSTS, TEST, BoardTable, TableCell
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.benchmark.leaderboard.measured import measured_tables
@@ -46,17 +46,13 @@ def printed_fields(tables: Sequence[BoardTable]) -> dict[PrintedKey, dict[str, A
     fields = {}
     for table in tables:
         for line in table.lines:
-            shared = {"dataset_title": table.dataset_title, "method_title": line.title, **_costs(table, line)}
+            costs = {COST_COLUMNS[key]: cell.text for key, cell in table.cells_of(line).items() if key in COSTS}
+            shared = {"dataset_title": table.dataset_title, "method_title": line.title, **costs}
             for column, cell in zip(table.columns, line.cells, strict=True):
                 text = cell.text.replace("\N{MINUS SIGN}", "-")
                 own = {"metric_title": column.name, "text": text, **_rank(cell)}
                 fields[table.name, column.key, line.method, line.kind] = shared | own
     return fields
-
-
-def _costs(table: BoardTable, line: Line) -> dict[str, str]:
-    pairs = zip(table.columns, line.cells, strict=True)
-    return {COST_COLUMNS[column.key]: cell.text for column, cell in pairs if column.key in COSTS}
 
 
 def _rank(cell: TableCell) -> dict[str, Any]:

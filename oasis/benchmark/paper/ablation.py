@@ -97,7 +97,7 @@ def _ablation(paper: Paper, board: BoardTable, rows: Sequence[RecordedRow]) -> A
     routed = {row.group for row in rows if not row.is_dense}
     columns = [*(_ROUTING_COLUMNS if has_routings else ()), *measured]
     cells_by_row = {
-        row.name: _cells(board, scored[row.name]) | _routing_cells(row, errors.get(row.name), row.group in routed)
+        row.name: board.cells_of(scored[row.name]) | _routing_cells(row, errors.get(row.name), row.group in routed)
         for row in rows
     }
 
@@ -118,10 +118,6 @@ def _title(row: RecordedRow, paper: Paper, *, is_compared: bool) -> str:
     if row.setting and title == row.title:
         return f"{row.base_title} (dense)" if row.is_dense and is_compared else row.base_title
     return title
-
-
-def _cells(board: BoardTable, line: Line) -> dict[str, TableCell]:
-    return {column.key: cell for column, cell in zip(board.columns, line.cells, strict=True)}
 
 
 def _routing_cells(row: RecordedRow, error: float | None, is_compared: bool) -> dict[str, TableCell]:

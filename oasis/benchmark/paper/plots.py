@@ -86,7 +86,7 @@ def _dataset_of(board: BoardTable) -> str:
 
 
 def _bubble(board: BoardTable, line: Line, metric: str, cost: str, timed: ReportedRow | None) -> dict[str, Any]:
-    cells = defaultdict(TableCell, zip((column.key for column in board.columns), line.cells, strict=True))
+    cells = defaultdict(TableCell, board.cells_of(line))
     timed = timed if cost == "time" else None
     title = line.title + BUSY * (BUSY in cells[cost].sign)
     return {
