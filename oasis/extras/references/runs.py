@@ -161,15 +161,12 @@ def _prompts_without(folder: Path, present: Collection[str], name: str = "") -> 
             yield from _prompts_without(path, present, f"{name}/{path.name}".strip("/"))
 
 
-def sketch_run(path: Path) -> Sketch:
-    """Return the sketch of a run. Raises `UserError` if it cannot be read."""
-    return read_sketch(path) if path.name.endswith(SKETCH) else sketch_content(read_content(path))
-
-
 def sketch_video(video: Any) -> Sketch:
-    """Return the sketch of a path, an array, a tensor or a list of images."""
+    """Return the sketch of a path, an array, a tensor or a list of images; `UserError` if it cannot be read."""
     if isinstance(video, str | Path):
-        return sketch_run(files.existing_path(video))
+        video = files.existing_path(video)
+        if video.name.endswith(SKETCH):
+            return read_sketch(video)
     return sketch_content(read_content(video))
 
 

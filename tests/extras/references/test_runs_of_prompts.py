@@ -13,7 +13,7 @@ from PIL import Image
 from safetensors.torch import save_file
 
 from oasis.extras.references import arrays, runs
-from oasis.extras.references.runs import find_prompts, sketch_run, sketch_video
+from oasis.extras.references.runs import find_prompts, sketch_video
 
 VIDEO = draw_run(0)
 
@@ -75,10 +75,10 @@ def test_a_pickle_that_would_run_code_is_refused(tmp_path: Path) -> None:
 
     torch.save(Harmless(), tmp_path / "a.pt")
     with pytest.raises(ValueError, match=r"a\.pt: .*torch\.save"):
-        sketch_run(tmp_path / "a.pt")
+        sketch_video(tmp_path / "a.pt")
     np.save(tmp_path / "b.npy", np.array([Harmless()], dtype=object), allow_pickle=True)
     with pytest.raises(ValueError, match=r"b\.npy: "):
-        sketch_run(tmp_path / "b.npy")
+        sketch_video(tmp_path / "b.npy")
     assert not (tmp_path / "ran").exists()
 
 
@@ -95,7 +95,7 @@ def test_a_pickle_that_would_run_code_is_refused(tmp_path: Path) -> None:
 def test_arrays_that_are_no_video_are_refused(array: ndarray, message: str, tmp_path: Path) -> None:
     np.save(tmp_path / "a.npy", array)
     with pytest.raises(ValueError, match=message) as error:
-        sketch_run(tmp_path / "a.npy")
+        sketch_video(tmp_path / "a.npy")
     assert str(error.value).startswith(f"{tmp_path / 'a.npy'}: ")
 
 
@@ -103,7 +103,7 @@ def test_arrays_that_are_no_video_are_refused(array: ndarray, message: str, tmp_
 def test_the_smallest_videos_have_finite_sketches(shape: tuple[int, ...], tmp_path: Path) -> None:
     sketch = sketch_video(np.zeros(shape, np.uint8))
     runs.write_sketch(tmp_path / f"a{runs.SKETCH}", sketch)
-    again = sketch_run(tmp_path / f"a{runs.SKETCH}")
+    again = sketch_video(tmp_path / f"a{runs.SKETCH}")
     assert np.isfinite(sketch.looks).all() and again.shape == shape and again.sha256 == sketch.sha256
     np.testing.assert_array_equal(again.looks, sketch.looks)
     np.testing.assert_array_equal(again.pictures, sketch.pictures)
@@ -116,11 +116,11 @@ def test_a_damaged_sketch_is_refused_by_name(tmp_path: Path) -> None:
     for content in (b"", whole[:200], whole[: len(whole) // 2]):
         path.write_bytes(content)
         with pytest.raises(ValueError, match=r"sketch .* damaged"):
-            sketch_run(path)
+            sketch_video(path)
 
 
 def test_frames_in_a_folder_are_a_run_as_an_array_is(tmp_path: Path) -> None:
-    assert sketch_run(write_pictures(tmp_path / "run", VIDEO)).sha256 == sketch_video(VIDEO).sha256
+    assert sketch_video(write_pictures(tmp_path / "run", VIDEO)).sha256 == sketch_video(VIDEO).sha256
 
 
 def test_prompts_are_found_in_folders_of_folders_beside_stray_files(tmp_path: Path) -> None:

@@ -137,7 +137,7 @@ def test_the_fixture_records_and_judges(folders: Path) -> None:
     status, output = run("refs/hiker/0.npy", "--try-faults")  # as of a pipeline that gives the same bits every time
     assert status == 0 and "1 reference catches" in output and "and misses 0" in output
     (recorded,) = (folders / "known/wan/hiker").iterdir()
-    assert runs.sketch_run(recorded).sha256 == runs.sketch_run(folders / "refs/hiker/0.npy").sha256
+    assert runs.sketch_video(recorded).sha256 == runs.sketch_video(folders / "refs/hiker/0.npy").sha256
     for number in (1, 2):  # runs of any kind may lie there
         shutil.copy(folders / f"refs/hiker/{number}.npy", recorded.parent)
     assert run("new/hiker.npy")[0] == 0
