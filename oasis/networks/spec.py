@@ -91,11 +91,9 @@ class Convention:
         check_options(self)
         if self.window_target is not None and not 0 <= self.window_target < (self.window or 0):
             raise UserError(f"window_target is {self.window_target}; it must be an index into window={self.window}")
-        if self.max_frames and self.padded_length(1) > self.max_frames:
-            raise UserError(
-                f"max_frames is {self.max_frames}, but the shortest allowed clip has {self.padded_length(1)} frames"
-            )
-        self.padded_length(1)
+        shortest = self.padded_length(1)
+        if self.max_frames and shortest > self.max_frames:
+            raise UserError(f"max_frames is {self.max_frames}, but the shortest allowed clip has {shortest} frames")
         if self.cell is not None:
             object.__setattr__(self, "cell", re.sub(r"\s", "", str(self.cell)))
             cells.parse(str(self.cell))

@@ -89,10 +89,10 @@ class OnnxUpscaler(nn.Module):
         fits = all(size in (None, actual) for size, actual in zip(fixed, frames.shape, strict=False))
         if frames.ndim != len(self.dims) or not fits:
             raise UserError(f"{self.path} takes {_format_dims(self.dims)}, not {_format_dims(frames.shape)}")
-        return self._run_tiled(frames.round() if self.input_type == onnx.TensorProto.UINT8 else frames)
+        frames = frames.round() if self.input_type == onnx.TensorProto.UINT8 else frames
+        return self._run_tiled(frames, self.spatial_axes)
 
-    def _run_tiled(self, frames: Tensor, axes: tuple[int, ...] | None = None) -> Tensor:
-        axes = self.spatial_axes if axes is None else axes
+    def _run_tiled(self, frames: Tensor, axes: tuple[int, ...]) -> Tensor:
         if not axes:
             return self._run(frames)
         axis, tile, length = axes[0], self.dims[axes[0]], frames.shape[axes[0]]
