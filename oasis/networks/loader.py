@@ -147,13 +147,16 @@ def _load_spec(
     elif spec.weights is not None:
         loaded = _load_architecture(spec, Path(spec.weights))
     elif kind == "oasis":
-        table = select_routing(spec.source, routing)
-        model, sha256, trained = load_model(spec.source, table, dense=routing == NO_ROUTING)
-        loaded = LoadedModel(model, model.name, sha256, trained)
+        loaded = _load_oasis(spec.source, routing)
     else:
         loaded = networks.load(spec.source)
     loaded.model.to(device)
     return replace(loaded, spec=with_absolute_paths(spec))
+
+
+def _load_oasis(source: str, routing: Routing | None) -> LoadedModel:
+    model, sha256, trained = load_model(source, select_routing(source, routing), dense=routing == NO_ROUTING)
+    return LoadedModel(model, model.name, sha256, trained)
 
 
 def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:

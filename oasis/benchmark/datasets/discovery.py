@@ -177,12 +177,8 @@ def find_datasets(
     if data is None and any((layout.fetched_folder() / name.lower().partition("-")[0]).is_dir() for name in names):
         data = layout.fetched_folder()
     if data is None:
-        clips = tuple(builtin.builtin_clip_names("test"))
-        return [Dataset(card=cards.load(BUILTIN), clips=clips, gt_paths={}, inputs={})]
-    try:
-        copies = dataset_discovery.find_copies(data, ignored)
-    except FileNotFoundError:
-        copies = []
+        return [_builtin_dataset()]
+    copies = _published_copies(data, ignored)
     if not copies:
         return _own_datasets(data, inputs, ignored, is_one=is_one)
     published = _published_datasets(data, copies, inputs, names)
@@ -217,6 +213,10 @@ def with_generated_input(dataset: Dataset, name: str) -> Dataset:
     return replace(dataset, inputs={}, lq_label="", recipe=OWN_RECIPES[name], description=description)
 
 
+def _builtin_dataset() -> Dataset:
+    return Dataset(card=cards.load(BUILTIN), clips=tuple(builtin.builtin_clip_names("test")), gt_paths={}, inputs={})
+
+
 def first_clips(dataset: Dataset, count: int | None) -> Dataset:
     """Return a dataset with at most `count` clips."""
     names = dataset.clips[:count]
@@ -224,6 +224,13 @@ def first_clips(dataset: Dataset, count: int | None) -> Dataset:
         {clip: paths[clip] for clip in names if clip in paths} for paths in (dataset.gt_paths, dataset.inputs)
     )
     return replace(dataset, clips=names, gt_paths=gt_paths, inputs=inputs)
+
+
+def _published_copies(data: Path, ignored: Sequence[Path]) -> list[DatasetCopy]:
+    try:
+        return dataset_discovery.find_copies(data, ignored)
+    except FileNotFoundError:
+        return []
 
 
 def _published_datasets(

@@ -85,7 +85,7 @@ class _Reader:
                 if key.value not in keys:
                     suggestion = suggest_word(key.value, keys)
                     raise UserError(f"{name} has no key {key.value!r}{suggestion}; its keys are {', '.join(keys)}")
-                if isinstance(value, yaml.ScalarNode) and value.tag.endswith(":null"):
+                if _is_empty(value):
                     raise UserError(f"{key.value} has no value; enter one, or remove the key to get its default")
         return {key.value: (key, value) for key, value in node.value}
 
@@ -135,6 +135,10 @@ class _Reader:
         values = self._values(pairs, kinds)
         setup = {name: values.pop(name) for name in SETUP if name in values}
         return MethodEntry(source=source, kind=kind, setup=setup, **values)
+
+
+def _is_empty(node: yaml.Node) -> bool:
+    return isinstance(node, yaml.ScalarNode) and node.tag.endswith(":null")
 
 
 def _plain(node: yaml.Node, depth: int = 2) -> Any:

@@ -62,15 +62,18 @@ class ModelMethod(Method):
         parts = {
             "the weights": self.summary.weights_sha256,
             **self.summary.parts,
-            "the routing": routing_notes.routing_key(self.routing),
+            "the routing": self._routing_key,
             "the protocol": str(asdict(self.protocol)),
             "the device": self.device.partition(":")[0],
         }
         return Identity(parts)
 
+    @property
+    def _routing_key(self) -> str:
+        return routing_notes.routing_key(self.routing)
+
     def _summarise(self, source: str, inspect: Callable[[], ModelSummary]) -> ModelSummary:
-        routing = routing_notes.routing_key(self.routing)
-        settings = [self.title, self.device, self.overrides.dtype, self.overrides.tile, routing]
+        settings = [self.title, self.device, self.overrides.dtype, self.overrides.tile, self._routing_key]
         return cached_summary(self.results, ["model", source, *settings], inspect)
 
     @property

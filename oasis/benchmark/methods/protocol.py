@@ -44,17 +44,22 @@ class InferenceProtocol:
         return self.tiling.calls(size) if self.tiling else {size: 1}
 
     def __str__(self) -> str:
-        chunks, tiles = "whole clips", "whole frames"
-        if self.tiling is not None:
-            chunks = f"{self.tiling.frames}-frame chunks (overlap {self.tiling.overlap_frames})"
-            if min(self.tiling.height, self.tiling.width) < _UNLIMITED:
-                tiles = f"{self.tiling.width}x{self.tiling.height} tiles (overlap {self.tiling.overlap})"
-        parts = [chunks, tiles]
+        parts = [self._describe_chunks(), self._describe_tiles()]
         if self.max_frames:
             parts.append(f"at most {self.max_frames} frames per call")
         if self.cuts:
             parts.append("split at scene cuts")
         return ", ".join([*parts, self.dtype, f"seed {self.seed}"])
+
+    def _describe_chunks(self) -> str:
+        if self.tiling is None:
+            return "whole clips"
+        return f"{self.tiling.frames}-frame chunks (overlap {self.tiling.overlap_frames})"
+
+    def _describe_tiles(self) -> str:
+        if self.tiling is None or min(self.tiling.height, self.tiling.width) >= _UNLIMITED:
+            return "whole frames"
+        return f"{self.tiling.width}x{self.tiling.height} tiles (overlap {self.tiling.overlap})"
 
 
 def diffusion_dtype(device: str) -> str:

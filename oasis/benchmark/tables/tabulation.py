@@ -193,6 +193,11 @@ class _RowExport:
         measure = partial(pair_checks.input_shift, dataset.gt_paths, dataset.inputs)
         return self.row.store.cached(["shift of the input", dataset.content], measure)
 
+    def _caveats_of_matrices(self) -> Iterator[str]:
+        for text in dict.fromkeys(describe_matrices(facts.fitted_matrices) for facts in self.facts.values()):
+            if text:
+                yield f"{self.row.method.title}: {text}"
+
     def warnings(self) -> Iterator[str]:
         """Yield what casts doubt on the outputs that were scored."""
         records = {clip: output.record for clip, output in self.outputs.items()}
@@ -218,7 +223,6 @@ class _RowExport:
         sample = f"estimated from a sample (seed {row.request.seed})" if self.kind is Estimate else ""
         computed = self._mean([output.record.computed for output in self.outputs.values()])
         weights, original_weights = method.weights
-        matrices = dict.fromkeys(describe_matrices(facts.fitted_matrices) for facts in self.facts.values())
         return Conditions(
             title=dataset.title,
             weights=weights,
@@ -232,7 +236,7 @@ class _RowExport:
             ),
             caveats=(
                 *[f"{method.title} {CONFIRMED}"] * any(one.record.is_confirmed for one in self.outputs.values()),
-                *(f"{method.title}: {text}" for text in matrices if text),
+                *self._caveats_of_matrices(),
                 *method.caveats(dataset),
                 *prepared.caveats(),
                 *filter(None, [describe_protocol(dataset.card, row.scoring.plan.measures)]),

@@ -94,6 +94,10 @@ class KeyFrameStream:
                 self._keys[number] = KeyFrame(self.frames[number, None].float(), frame)
         return self._keys[number]
 
+    def _new_frame(self) -> Float[Tensor, "y x 3"]:
+        shape = self.scale * self.size[0], self.scale * self.size[1], 3
+        return self.frames.new_empty(shape, dtype=torch.float32)
+
     def _sampler(self, number: int, keys: tuple[int, int]) -> Sampler:
         if number not in self._samplers:
             unused = next((key for key in self._samplers if key not in keys), None)
@@ -110,8 +114,7 @@ class KeyFrameStream:
         keys = self.key_frame(before), self.key_frame(after)
         with plain_float32(self.frames.device):
             samplers = self._sampler(before, step.keys), self._sampler(after, step.keys)
-            shape = self.scale * self.size[0], self.scale * self.size[1], 3
-            frame, pixels = self.frames.new_empty(shape, dtype=torch.float32), 0
+            frame, pixels = self._new_frame(), 0
             transfer(self.frames[step.number, None].float(), keys, samplers, step.match, self.settings, frame)
         for region in step.regions:
             context = with_context(region, *self.size, multiple=CELL if self.settings.local else 2 * CELL)

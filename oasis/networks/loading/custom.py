@@ -256,11 +256,7 @@ class CustomNetwork(PublishedNetwork):
         return torch.cat([frames, frames[-1:].expand(missing, -1, -1, -1)]) if missing else frames
 
     def _padded_in_space(self, frames: Tensor) -> Tensor:
-        rows, columns = (self.convention.padded_side(side) - side for side in frames.shape[2:])
-        if not rows and not columns:
-            return frames
-        mode = "reflect" if rows < frames.shape[2] and columns < frames.shape[3] else "replicate"
-        return F.pad(frames, (0, columns, 0, rows), mode=mode)
+        return _pad(frames, *(self.convention.padded_side(side) - side for side in frames.shape[2:]))
 
     def _restore(self, frames: Float[Tensor, "t 3 h w"], count: int) -> Float[Tensor, "n 3 y x"]:
         return self._to_rgb(self._raw_output(frames, count), frames)
@@ -451,6 +447,13 @@ def _to_layout(frames: Tensor, layout: str) -> Tensor:
         return frames.permute(order)[None] if layout.startswith("b") else frames.permute(order)
     stack = frames if len(frames) == 1 else torch.cat(frames.split([1] * len(frames)), dim=1)
     return stack.permute(0, *order) if layout.startswith("b") else stack.permute(0, *order)[0]
+
+
+def _pad(frames: Tensor, rows: int, columns: int) -> Tensor:
+    if not rows and not columns:
+        return frames
+    mode = "reflect" if rows < frames.shape[2] and columns < frames.shape[3] else "replicate"
+    return F.pad(frames, (0, columns, 0, rows), mode=mode)
 
 
 def _bicubic(frames: Tensor, scale: int) -> Tensor:

@@ -104,10 +104,7 @@ def _describe(folder: Path, code: UserCode) -> str:
 def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any]) -> nn.Module:
     """Build the architecture that a recipe names."""
     model = run_code(folder, spec, permitted_code(folder, spec, entry))
-    current = _layer_hashes(model)
-    for name, digest in entry.get("installed", {}).items():
-        if current.get(name, digest) != digest:
-            warnings.warn(f"{name} has changed since {folder} was made, so its output may differ", stacklevel=2)
+    _warn_of_changes(folder, model, entry.get("installed", {}))
     return model
 
 
@@ -142,6 +139,13 @@ def hash_of_code(spec: ModelSpec, entry: Mapping[str, Any]) -> str:
 def importable_files(root: Path) -> list[Path]:
     """Return what Python could import from a folder: source, bytecode, extensions, and links to other folders."""
     return [path for path in root.rglob("*") if path.suffix in _IMPORTABLE or (path.is_symlink() and path.is_dir())]
+
+
+def _warn_of_changes(folder: Path, model: nn.Module, installed: Mapping[str, str]) -> None:
+    current = _layer_hashes(model)
+    for name, digest in installed.items():
+        if current.get(name, digest) != digest:
+            warnings.warn(f"{name} has changed since {folder} was made, so its output may differ", stacklevel=3)
 
 
 def _path_of(module: str, original: Path) -> Path:

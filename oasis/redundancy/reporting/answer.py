@@ -47,10 +47,9 @@ def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str,
     is_onnx = reducer.timer.export_plan.reason == ALREADY_ONNX
     reference = "your ONNX file" if is_onnx else "your model in PyTorch"
     hardware = "this CPU" if reducer.network.options.device == "cpu" else "this GPU"
-    speed = 1 / statistics.median(final.result["timing"]["time_ratio"])
     steps = _steps(final, outcome.reduction.best, reducer)
     return {
-        "Speed": f"{speed:.1f}x as fast as {reference} on {hardware}, by {steps}{_crops(final)}{warning}",
+        "Speed": f"{_speed(final):.1f}x as fast as {reference} on {hardware}, by {steps}{_crops(final)}{warning}",
         "Loss": _loss(final),
         "Use": _use(outcome, reducer, folder),
     }
@@ -68,6 +67,10 @@ def _crops(model: Candidate) -> str:
     if "whole" not in timing or (timing["whole"] and all(row["whole"] for row in model.result["clips"])):
         return ""
     return f"; timed on crops of {timing['size'][1]}x{timing['size'][2]}"
+
+
+def _speed(model: Candidate) -> float:
+    return float(1 / statistics.median(model.result["timing"]["time_ratio"]))
 
 
 def _steps(model: Candidate, per_frame: Candidate | None, reducer: Reducer) -> str:
