@@ -161,16 +161,20 @@ def _study(args: argparse.Namespace) -> None:
     from oasis.heads.studies.report import Report, StudyRequest, rewrite_pages, write_study
 
     if args.pages:
-        # The folder of an existing study, without creating one.
-        out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
-        check_owner(out, "study")
-        with keeping_edits(out, ALL):
+        with keeping_edits(out := _folder_of_report(args), ALL):
             print(rewrite_pages(out))
         return
     out, work = _folders(args, "study")
     study = dataclass_from_arguments(StudyRequest, args, cut=clip_selection(args), diffusers=diffusers_options(args))
     with keeping_edits(out, ALL, owner="study"):
         print(write_study(Report(request=study, work=work, out=out, workers=args.workers)))
+
+
+def _folder_of_report(args: argparse.Namespace) -> Path:
+    """Return the result folder of an existing study, without creating one."""
+    out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
+    check_owner(out, "study")
+    return out
 
 
 def _folders(args: argparse.Namespace, command: str) -> tuple[Path, Path]:

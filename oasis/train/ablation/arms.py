@@ -50,6 +50,11 @@ class Arm:
         after = "" if self.steps is None else f"-after-{self.steps}"
         return f"{self.name}-{'before' if self.seed is None else f'seed-{self.seed}'}{after}"
 
+    @property
+    def flops_ratio(self) -> float:
+        """Its attention FLOPs as a share of dense."""
+        return 1.0 if self.table is None else self.table.ratio
+
     def load(self, device: str) -> Oasis:
         """Load the model with the arm's routing, even if the routing was chosen for other weights."""
         table = self.table

@@ -143,7 +143,7 @@ def _ablation_rows(
             control=int(arm.control),
             seed=arm.seed,
             steps=0 if arm.seed is None else arm.steps or all_steps,
-            attention_flops_ratio=1.0 if arm.table is None else arm.table.ratio,
+            attention_flops_ratio=arm.flops_ratio,
             kl_total=_kl_of_routing(request, arm, work),
             seconds_ratio=seconds.get(arm.name),
         )
