@@ -132,3 +132,18 @@ def test_names_reach_the_terminal_and_a_spreadsheet_as_text(recorded, capsys):
     assert main(["flops", "--model", "odd.trace", "--csv", "cost.csv"]) == 0
     assert "\x1b" not in capsys.readouterr().out
     assert "'=1+cmd1" in Path("cost.csv").read_text()
+
+
+@pytest.mark.slow
+def test_a_trace_of_version_1_gives_its_figures_and_the_idle_memory_of_version_2(shared):
+    idle = {}
+    for release in ("98705e1", "16e2529"):
+        stored = shared(f"compat/stored/{release}/dove-720p.trace")
+        plot = ["--plot", f"{release}.png"]
+        assert main(["flops", "--model", str(stored), "--gpu", "a100", "--csv", f"{release}.csv", *plot]) == 0
+        then, now = (pd.read_csv(path).iloc[0] for path in (f"{stored}.csv", f"{release}.csv"))
+        for column in ("parameters", "flops", "estimated_peak_bytes"):
+            assert now[column] == pytest.approx(then[column], rel=0.02)
+        assert main(["memory", "--model", str(stored), "--gpu", "a100", "--out", release]) == 0
+        idle[release] = pd.read_csv(f"{release}/memory.csv")["peak_after_bytes"].min()
+    assert idle["98705e1"] == pytest.approx(idle["16e2529"], rel=0.02)
