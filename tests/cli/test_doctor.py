@@ -5,7 +5,7 @@ from importlib import metadata
 import pytest
 
 from oasis.attention.kernels import BACKENDS
-from oasis.cli import doctor
+from oasis.cli import doctor, main
 from oasis.model.checkpoint import LoadedWeights
 
 
@@ -28,8 +28,9 @@ def line(lines, *args):
     return result[0]
 
 
-def test_everything_has_its_line():
-    lines = list(doctor.check_machine())
+def test_everything_has_its_line(capsys):
+    assert main(["doctor"]) == 0
+    lines = capsys.readouterr().out.splitlines()
     assert lines[0].startswith("oasis-vsr ") and "Python" in lines[0]
     for name in doctor.PACKAGES:
         assert metadata.version(name) in line(lines, "package", name)

@@ -68,6 +68,19 @@ def test_the_convention_becomes_part_of_the_graph(module, convention):
     onnx_rules.check_float16(exporting.export_frame(network.model))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("rules", [{}, {"multiple_of": 8, "minimum": 16}, {"multiple_of": 4, "square": True}])
+def test_the_graph_of_a_spandrel_model_pads_every_size_as_spandrel_does(rules, tmp_path):
+    from spandrel import SizeRequirements
+    from spandrel.architectures.Compact import Compact
+
+    torch.save(Compact(num_feat=8, num_conv=1, upscale=2).state_dict(), tmp_path / "compact.pth")
+    model = loader.load(tmp_path / "compact.pth").model
+    model.network.call.size_requirements = SizeRequirements(**rules)
+    images = [torch.rand(1, 3, *size) for size in ((16, 16), (19, 13), (21, 30))]
+    export.check_graph(exporting.export_frame(model), [([image], [model.network(image)]) for image in images])
+
+
 @pytest.mark.parametrize(
     ("module", "convention", "expected"),
     [

@@ -16,6 +16,8 @@ from PIL import Image
 from torch import nn
 
 from oasis import cli, heads
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.extras.references import runs
 
 ROOT = Path(__file__).parents[3]
@@ -181,3 +183,18 @@ def test_the_first_layer_that_attends_otherwise_is_named(folders: Path, capsys: 
     spoil(folders / "new/hiker.npy")
     assert verify(folders) == 1
     assert "step 0, layer 2 (2)" in capsys.readouterr().out.splitlines()[0]
+
+
+@pytest.mark.slow
+def test_a_metric_adds_its_distance_between_videos(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def write(name: str, frames: np.ndarray) -> None:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        write_clip(tmp_path / name, torch.from_numpy(frames).permute(0, 3, 1, 2), FPS)
+
+    for seed in range(4):
+        write(f"refs/hiker/{seed}.mkv", draw_run(seed))
+    for frames, status, (least, most) in ((draw_run(9), 0, (0.5, 2)), (draw_run(9) // 4, 1, (5, 20))):
+        write("new/hiker.mkv", frames)
+        assert verify(tmp_path, "--metrics", "gmsd", "--json") == status
+        (prompt,) = json.loads(capsys.readouterr().out)["prompts"]
+        assert least < prompt["times"]["gmsd@pyiqa"] < most
