@@ -273,7 +273,7 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
 
 @pytest.mark.slow
 @pytest.mark.parametrize("repeats", [1, 2])
-@pytest.mark.exhaustive
+@pytest.mark.sampled(2)
 def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, repeats):
     noise = torch.rand(1, 3, 3, 8, generator=torch.Generator().manual_seed(0))
     scene = (50 + 150 * torch.nn.functional.interpolate(noise, scale_factor=16, mode="bicubic")[0]).byte()

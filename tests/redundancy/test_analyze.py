@@ -110,7 +110,6 @@ def test_a_report_saves_figures_and_folders_but_not_over_other_files(redundant, 
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_distillation_lets_more_go():
     report = analyze(planted.Net(), axes="channels", min_psnr=30)
     reducer = report._analysis.reducer

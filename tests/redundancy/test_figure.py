@@ -35,7 +35,6 @@ def test_the_removed_share_of_each_part_equals_a_count_of_the_reduced_model():
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 @pytest.mark.usefixtures("counted_time")
 def test_a_video_network_gets_its_profile_branches_and_named_layers(tmp_path):
     options = {"layout": "btchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1}

@@ -67,8 +67,8 @@ def workspace(counted_time, warm_module, tmp_path_factory):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("model", ["net.py:Net", "net.onnx"])
-@pytest.mark.exhaustive
+@pytest.mark.parametrize("model", ["net.onnx", "net.py:Net"])
+@pytest.mark.sampled(2)
 def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     report = oasis.analyze(f"{workspace}/{model}", gt=workspace / "gt", out="out", max_drop=0.5, budget=1e12, **SMALL)

@@ -170,7 +170,6 @@ def test_a_folder_says_so_if_its_graph_is_damaged_or_cannot_run(windowed, tmp_pa
         torch.testing.assert_close(forward_clip(loader.load(folder).model, lq), forward_clip(original, lq))
 
 
-@pytest.mark.exhaustive
 def test_a_clip_network_runs_in_parts_and_exports_at_one_size(int8_is_faster, tmp_path):
     model = planted.Net(dead_block=True)
     report = analyze(model, axes="precision,blocks", layout="btchw", min_psnr=40)

@@ -104,7 +104,6 @@ def test_a_damaged_recipe_is_rejected(finished, tmp_path, damage):
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 @pytest.mark.usefixtures("undrawn", "quick", "warm_processes")
 @pytest.mark.parametrize("crop", ["16x16", "12x16"])
 def test_oasis_models_keep_their_sections_even_on_clips_too_small_for_the_axes(crop, tmp_path, monkeypatch):

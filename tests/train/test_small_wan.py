@@ -170,7 +170,6 @@ def test_diffusers_loads_it_and_it_denoises_a_clip_that_it_never_saw() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_pretraining_that_is_stopped_resumes_to_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("videos").mkdir()

@@ -312,7 +312,6 @@ def launch_training(request: TrainingSettings, out: Path, parallel: str, *launch
     return subprocess.Popen(command, env=os.environ | {"OMP_NUM_THREADS": "1"})
 
 
-@pytest.mark.exhaustive
 @pytest.mark.usefixtures("warm_processes")
 def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_path: Path, shards: Path) -> None:
     start = str(trainable_checkpoint(tmp_path / "start"))

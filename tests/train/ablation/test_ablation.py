@@ -95,7 +95,6 @@ def test_routings_are_scored_before_and_after_training(
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_schedules_start_anew_and_meet_both_kinds_of_clips(workspace: Path) -> None:
     options = ["--arms", "constant,reversed", "--dtype", "bfloat16", "--out", str(workspace / "rows.csv")]
     assert ablate(workspace, "schedule", *options) == 0
@@ -112,7 +111,6 @@ def test_schedules_start_anew_and_meet_both_kinds_of_clips(workspace: Path) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     workspace: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
