@@ -193,7 +193,6 @@ def test_an_interrupted_sample_resumes_with_equal_scores_also_if_outputs_are_del
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 @pytest.mark.usefixtures("latex")
 def test_whole_clip_methods_get_random_whole_clips_and_every_table_shows_the_error(capsys):
     names = "abcdefghij"
@@ -212,7 +211,8 @@ def test_whole_clip_methods_get_random_whole_clips_and_every_table_shows_the_err
     assert [line.title for line in table.lines] == list(methods)
     assert {line.cells[0].sign for line in table.lines if line.cells[0].best} == {UNDECIDED}
     value = f"{float(rows['image']['value']):.2f}"
-    assert f"{value} ± " in str(result)
+    assert f"{value} ± " in str(result) and f"{value} ± " in result._repr_markdown_()
+    assert (result.order, len(result.reported)) == (tuple(methods), 1)
     for name in ("table.md", "leaderboard.md", "index.html", "table.tex", "leaderboard.tex"):
         sign = r"$\pm$" if name.endswith("tex") else "±"
         assert f"{value} {sign} " in Path("runs/bench", name).read_text(encoding="utf-8")

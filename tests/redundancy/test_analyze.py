@@ -61,6 +61,13 @@ def test_planted_redundancy_is_found(redundant):
 
 
 @pytest.mark.slow
+def test_a_notebook_shows_the_figure_and_the_axes(redundant):
+    page = redundant[2]._repr_html_()
+    assert "data:image/png;base64,iVBOR" in page
+    assert all(axis in page.lower() for axis in ("channels", "blocks", "frames"))
+
+
+@pytest.mark.slow
 def test_ranking_beats_the_controls(redundant):
     rows = redundant[2].variants.query("axis == 'channels' and level == 0.25").set_index("selection")
     assert set(rows.index) == {"importance", "random", "magnitude"}

@@ -18,6 +18,7 @@ from oasis.profiling.flops import recording
 from oasis.profiling.memory import cpu_peak_bytes
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace.reading import read_run
+from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.train import loop, memory_estimate, state
 from oasis.train.dataset import ClipCrops, Corpus
 from oasis.train.forecast import Forecast, repeats_per_crop
@@ -112,17 +113,33 @@ def test_the_state_is_as_large_as_estimated(shards: Path, tmp_path: Path, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stage", [replace(LATENT, accumulate=2), PIXEL], ids=lambda stage: stage.name)
-@pytest.mark.exhaustive
-def test_fake_tensors_predict_the_peak_of_real_steps(stage: object, shards: Path, tmp_path: Path) -> None:
-    estimate = Forecast(preset=SMALL, stages=[stage], table=None, crops=COUNTS).peak_bytes[stage.name]
+@pytest.mark.parametrize("shares", [THIRDS, None])
+@pytest.mark.sampled(4)
+def test_fake_tensors_predict_the_peak_of_real_steps(stage, shares, shards: Path, tmp_path: Path) -> None:
+    table = shares and read_or_build_table(shares, WAN_SMALL.name, WAN_SMALL.dit.layers, WAN_SMALL.dit.heads)
+    estimate = Forecast(preset=SMALL, stages=[stage], table=table, crops=COUNTS).peak_bytes[stage.name]
     run = loop.TrainingRun(source=Shards(shards), schedule=SMALL.schedule, stages=(stage,), folder=tmp_path, seed=0)
     recorder = Recorder()
     recorder.allows_other_operators = True
     with recording(recorder):
-        trainer = loop.Trainer(build(WAN_SMALL), run, 0, stage, None)
+        model = build(WAN_SMALL)
+        if table:
+            model.dit.route(table)
+        trainer = loop.Trainer(model, run, 0, stage, None)
         for step in range(2):
             assert trainer.train_step(step, loop.make_corpus(run, 0).batch(step))["loss"] > 0
     assert estimate == pytest.approx(cpu_peak_bytes(read_run(recorder.journal.records)), rel=0.05)
+
+
+@pytest.mark.slow
+def test_sharding_lowers_the_estimated_peak_but_not_below_a_share_of_it() -> None:
+    def peak(parallel: str) -> int:
+        processes = Processes(world=2, parallel=parallel)
+        return Forecast(preset=SMALL, stages=[LATENT], table=None, crops=COUNTS, processes=processes).peak_bytes[
+            "latent"
+        ]
+
+    assert 0.5 < peak("fsdp") / peak("ddp") < 0.9
 
 
 @pytest.mark.parametrize(("parallel", "hosts", "fits"), [("ddp", 1, False), ("ddp", 4, True), ("fsdp", 1, True)])
