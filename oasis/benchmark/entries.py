@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from oasis.benchmark.methods.script_spec import ScriptSpec, is_script
 from oasis.benchmark.options import CITATION, DTYPE, INPUTS, METRICS, ROUTINGS, TILE, kinds_of, variable
 from oasis.core import options, vary
+from oasis.core.convention_options import NUMBER_OR_TEXT, ConventionOptions
 from oasis.core.options import Kind, check_options, option
 from oasis.errors import UserError, suggest_word
 from oasis.routing import RoutingTable
@@ -23,21 +24,27 @@ MethodSource: TypeAlias = "str | Path | ModelSpec | ScriptSpec | LoadedModel | C
 SourceKind = Literal["model", "command", "outputs", "object"]
 DENSE = "none"
 """The routing that stands for dense attention."""
-_TEXTS = "weights_key layout value_range channels window_padding cell output_layout output_range"
-_COUNTS = "scale pre_upsample window size_multiple min_size lost_pixels min_frames max_frames"
+_OF_CONVENTION = {
+    options.COUNT: variable(options.COUNT),
+    options.WHOLE: variable(options.WHOLE),
+    NUMBER_OR_TEXT: Kind(NUMBER_OR_TEXT.expected, str),
+    options.SWITCH: variable(options.SWITCH),
+}
+"""What an entry takes for each kind of the calling convention. Any other is text."""
+
+
+def _convention_setup() -> dict[str, Kind]:
+    """Return the options of the calling convention in the order of stored hashes: by kind, and the output's last."""
+    kinds = {name: _OF_CONVENTION.get(kind, options.TEXT) for name, kind in kinds_of(ConventionOptions).items()}
+    order = [options.TEXT, *_OF_CONVENTION.values()]
+    return dict(sorted(kinds.items(), key=lambda item: (order.index(item[1]), item[0].startswith("output_"))))
+
+
 SCRIPT_SETUP = {
     **dict.fromkeys(("clone", "python", "formulas"), variable(options.PATH)),
     **dict.fromkeys(("exclude", "include"), options.TEXTS),
 }
-SETUP = {
-    "weights": variable(options.PATH),
-    **SCRIPT_SETUP,
-    **dict.fromkeys(_TEXTS.split(), options.TEXT),
-    **dict.fromkeys(_COUNTS.split(), variable(options.COUNT)),
-    "window_target": variable(options.WHOLE),
-    **dict.fromkeys(("frame_multiple", "output_key"), Kind("a number or a string", str)),
-    **dict.fromkeys(("stateful", "redirect_cuda", "align_corners"), variable(options.SWITCH)),
-}
+SETUP = {"weights": variable(options.PATH), **SCRIPT_SETUP, "weights_key": options.TEXT, **_convention_setup()}
 """The fields of `ModelSpec` and `ScriptSpec`, which check them further when the method is loaded.
 
 Records of runs hash them in this order.

@@ -54,8 +54,8 @@ class Parser(argparse.ArgumentParser):
         options.setdefault("formatter_class", _HelpFormatter)
         super().__init__(**options)
 
-    def add_usage(self, text: str, **overrides: Any) -> None:
-        """Add arguments that are written as a help page shows them, with two spaces or more before what they mean.
+    def add_usage(self, text: str, **overrides: Any) -> list[argparse.Action]:
+        """Add and return arguments that are written as in a help page, with two spaces or more before their meaning.
 
             film IN             a positional argument; `ARGUMENT_PARSERS` says how IN is read
             names [NAME...]     "[NAME]" may be left out, "NAME..." can be several, or an option that may be repeated
@@ -73,6 +73,7 @@ class Parser(argparse.ArgumentParser):
                 entries.append([usage, help_text.strip()])
             else:
                 entries[-1].append(line)
+        first = len(self._actions)
         group: argparse._ActionsContainer = self
         heading = ""
         for usage, *lines in entries:
@@ -88,6 +89,7 @@ class Parser(argparse.ArgumentParser):
                 options = _argparse_options(tokens, option=name.startswith("-"))
                 action = group.add_argument(name, help=help_text, **options | overrides)
                 action.required |= heading == "required"
+        return self._actions[first:]
 
     def hide(self, *names: str) -> None:
         """Hide options from the help. They are still accepted."""
@@ -143,7 +145,7 @@ def _argparse_options(tokens: Sequence[str], *, option: bool) -> dict[str, Any]:
     word, _, default = (tokens[0], "", "") if tokens[0].endswith("...") else tokens[0].partition("=")
     kind, is_repeated = word.strip("[]").removesuffix("..."), "..." in word
     options: dict[str, Any] = {"default": default} if default else {}
-    if kind.islower():
+    if kind == kind.lower():
         options["choices"] = kind.split("|")
     else:
         options |= {"metavar": kind, "type": ARGUMENT_PARSERS.get(kind, str)}

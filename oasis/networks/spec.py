@@ -7,33 +7,14 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Any
 
-from oasis.core.options import COUNT, SWITCH, WHOLE, check_options, option
+from oasis.core.convention_options import ConventionOptions
+from oasis.core.options import check_options
 from oasis.errors import UserError
 from oasis.networks import cells
-from oasis.score.metric_conventions import RANGES
-
-LAYOUTS = ("tchw", "btchw", "bcthw", "cthw", "thwc", "bthwc", "bchw", "bhwc", "chw", "hwc")
-_CHOICES = {
-    "layout": LAYOUTS,
-    "output_layout": LAYOUTS,
-    "value_range": tuple(RANGES),
-    "output_range": tuple(RANGES),
-    "channels": ("rgb", "bgr", "y"),
-    "window_padding": ("replicate", "reflection", "reflection_circle"),
-}
-
-
-def _choice(name: str, value: Any, allowed: tuple[str, ...]) -> str | None:
-    if value is None:
-        return None
-    text = "..".join(f"{end:g}" for end in value) if isinstance(value, tuple | list) else str(value)
-    if (choice := re.sub(r"[(), ]", "", text.lower())) not in allowed:
-        raise UserError(f"{name} is {value!r}; choose one of {', '.join(allowed)}")
-    return choice
 
 
 @dataclass(frozen=True, kw_only=True)
-class Convention:
+class Convention(ConventionOptions):
     """How a model is called. Fields that are None are detected by a short trial, or take their default.
 
     Attributes:
@@ -62,32 +43,8 @@ class Convention:
         align_corners: The default of ``grid_sample`` is ``align_corners=True``, as it was before PyTorch 1.3.
     """
 
-    layout: str | None = None
-    value_range: str | None = None
-    channels: str | None = None
-    scale: int | None = option(COUNT)
-    pre_upsample: int | None = option(COUNT)
-    window: int | None = option(COUNT)
-    window_target: int | None = option(WHOLE)
-    window_padding: str | None = None
-    size_multiple: int | None = option(COUNT)
-    min_size: int | None = option(COUNT)
-    lost_pixels: int | None = option(COUNT)
-    frame_multiple: int | str | None = None
-    min_frames: int | None = option(COUNT)
-    max_frames: int | None = option(COUNT)
-    output_key: int | str | None = None
-    output_layout: str | None = None
-    output_range: str | None = None
-    stateful: bool | None = option(SWITCH)
-    cell: str | None = None
-    redirect_cuda: bool | None = option(SWITCH)
-    align_corners: bool | None = option(SWITCH)
-
     def __post_init__(self) -> None:
         """Normalize alternative spellings, such as ``"(b, t, c, h, w)"`` and ``(-1, 1)``, and validate."""
-        for name, allowed in _CHOICES.items():
-            object.__setattr__(self, name, _choice(name, getattr(self, name), allowed))
         check_options(self)
         if self.window_target is not None and not 0 <= self.window_target < (self.window or 0):
             raise UserError(f"window_target is {self.window_target}; it must be an index into window={self.window}")
@@ -95,7 +52,7 @@ class Convention:
         if self.max_frames and shortest > self.max_frames:
             raise UserError(f"max_frames is {self.max_frames}, but the shortest allowed clip has {shortest} frames")
         if self.cell is not None:
-            object.__setattr__(self, "cell", re.sub(r"\s", "", str(self.cell)))
+            object.__setattr__(self, "cell", re.sub(r"\s", "", self.cell))
             cells.parse(str(self.cell))
             if self.window:
                 raise UserError("--cell and --window exclude each other; join frames as in --cell previous+frame+next")

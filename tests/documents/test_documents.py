@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from oasis import cli
-from oasis.cli import models
 from oasis.cli.values import ARGUMENT_PARSERS
 
 ROOT = Path(__file__).parents[2]
@@ -52,7 +51,6 @@ def misunderstood(parser: cli._MainParser, command: str) -> str:
 def test_commands_in_documents_are_understood(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for kind in (*PLACES, "MODEL", "NETWORK", "NETWORKS", "ROUTING"):
         monkeypatch.setitem(ARGUMENT_PARSERS, kind, str)
-    monkeypatch.setitem(models._OPTIONS["weights"], "type", str)
     parser = cli._MainParser()
     blocks, in_sentences = (
         {

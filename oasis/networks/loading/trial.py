@@ -14,6 +14,7 @@ import torch.nn.functional as F
 from torch import Tensor
 from torch.nn.modules.module import register_module_forward_hook
 
+from oasis.core.convention_options import LAYOUTS
 from oasis.core.observer import cuda_calls
 from oasis.core.runs.seeding import seeded
 from oasis.core.runs.user_code import describe_error, is_library_file
@@ -21,7 +22,7 @@ from oasis.errors import UserError
 from oasis.networks import cells
 from oasis.networks.loading import border, custom
 from oasis.networks.loading.custom import CustomNetwork, FunctionModule
-from oasis.networks.spec import LAYOUTS, Convention, format_layout
+from oasis.networks.spec import Convention, format_layout
 from oasis.score.metric_conventions import RANGES
 from oasis.score.metrics.psnr import psnr_from_mse
 
