@@ -53,7 +53,7 @@ class Convention(ConventionOptions):
             raise UserError(f"max_frames is {self.max_frames}, but the shortest allowed clip has {shortest} frames")
         if self.cell is not None:
             object.__setattr__(self, "cell", re.sub(r"\s", "", self.cell))
-            cells.parse(str(self.cell))
+            cells.parse(self.cell)
             if self.window:
                 raise UserError("--cell and --window exclude each other; join frames as in --cell previous+frame+next")
 
